@@ -52,7 +52,7 @@ pub(super) fn attach(
     let mut ancestors: BTreeMap<TlsTarget, BTreeSet<ObjectKey>> = BTreeMap::new();
     let http = objects.http_routes.iter().map(|route| http_route(route, &backends));
     let grpc = objects.grpc_routes.iter().map(|route| {
-        let mut builder = filters::RuleBuilder::new(&backends, "GRPCRoute", &route.metadata.namespace);
+        let mut builder = filters::RuleBuilder::new(&backends, "GRPCRoute", &route.metadata);
         let rules = route.spec.rules.iter().map(|rule| builder.grpc_rule(rule)).collect();
         builder.into_route(
             ("GRPCRoute", "grpcroutes"),
@@ -87,7 +87,7 @@ pub(super) fn attach(
 }
 
 fn http_route<'a>(route: &'a HttpRoute, backends: &Backends<'_>) -> AnyRoute<'a> {
-    let mut builder = filters::RuleBuilder::new(backends, "HTTPRoute", &route.metadata.namespace);
+    let mut builder = filters::RuleBuilder::new(backends, "HTTPRoute", &route.metadata);
     let rules = route.spec.rules.iter().map(|rule| builder.http_rule(rule));
     let rules = rules.map(|rule| Rule { has_canary: has_canary(&route.metadata, &rule), ..rule }).collect();
     builder.into_route(
@@ -108,7 +108,7 @@ fn stream_route<'a>(
     rules: &[StreamRule],
     backends: &Backends<'_>,
 ) -> AnyRoute<'a> {
-    let mut builder = filters::RuleBuilder::new(backends, kind, &metadata.namespace);
+    let mut builder = filters::RuleBuilder::new(backends, kind, metadata);
     let rules = rules.iter().map(|rule| builder.stream_rule(rule)).collect();
     builder.into_route((kind, resource), metadata, parents, hostnames, rules)
 }
@@ -129,7 +129,7 @@ impl filters::RuleBuilder<'_> {
 
 /// Adds the route to the routing table and records its status. Returns its Gateways, for each target of policies that it uses.
 fn attach_one(
-    route: AnyRoute<'_>,
+    mut route: AnyRoute<'_>,
     cluster: &dyn Cluster,
     owners: &HostOwners<'_>,
     listeners: &mut Listeners<'_>,
@@ -146,13 +146,21 @@ fn attach_one(
     let selected = parents.iter().filter_map(|(_, found)| found.as_ref().ok()).flatten();
     let hosts: usize = selected.map(|(_, hostnames)| hostnames.len()).sum();
     let refusal = if parents.is_empty() { None } else { admit(&route, hosts, &mut routing.budgets) };
+    if refusal.is_some() {
+        // The closed rules stay, so that no other route gets their requests.
+        route.rules.retain(|rule| rule.is_closed);
+        if !route.rules.is_empty() && charge(&route, hosts, &mut routing.budgets).is_some() {
+            route.rules.clear();
+        }
+    }
     let certificate = CertificateSource::new(&route.metadata.annotations);
     let unresolved = route.unresolved.clone().or_else(|| certificate?.problem(&key.namespace, cluster));
     for (reference, found) in parents {
-        let found = refusal.clone().map_or(found, Err);
-        let accepted = match &found {
-            Ok(selected) => accepted(route.metadata, selected, listeners, owners),
-            Err(problem) => unless("Accepted", Some(problem), route.metadata.generation),
+        let accepted = match (&refusal, &found) {
+            (Some(problem), _) | (None, Err(problem)) => {
+                unless("Accepted", Some(problem), route.metadata.generation)
+            }
+            (None, Ok(selected)) => accepted(route.metadata, selected, listeners, owners),
         };
         statuses.push(RouteParentStatus {
             parent_ref: reference.clone(),
@@ -164,8 +172,12 @@ fn attach_one(
         });
         for (index, hostnames) in found.unwrap_or_default() {
             let listener = &mut listeners.all[index];
-            listener.attached_routes += 1;
-            gateways.insert(listener.gateway.clone());
+            if refusal.is_none() {
+                listener.attached_routes += 1;
+                gateways.insert(listener.gateway.clone());
+            } else if route.rules.is_empty() {
+                continue;
+            }
             attachments.push(Attachment { listener: listener.part.clone(), hostnames });
         }
     }
@@ -219,17 +231,20 @@ fn accepted(
 
 /// Charges a route that has this many hostnames over all listeners. Returns the problem if no listener may accept it.
 fn admit(route: &AnyRoute<'_>, hosts: usize, budgets: &mut Budgets) -> Option<Problem> {
-    if route.unsupported.is_some() {
-        return route.unsupported.clone();
-    }
+    let mut matches = route.rules.iter().flat_map(|rule| &rule.matches);
+    let problem = route.unsupported.clone().or_else(|| charge(route, hosts, budgets));
+    problem.or_else(|| matches.find_map(expressions::problem))
+}
+
+/// Returns the problem if the route's rules do not fit into the budget of its namespace.
+fn charge(route: &AnyRoute<'_>, hosts: usize, budgets: &mut Budgets) -> Option<Problem> {
     let matches: Vec<&Match> = route.rules.iter().flat_map(|rule| &rule.matches).collect();
     let weight: usize = matches.iter().copied().map(|matcher| budget::weight(matcher, 0)).sum();
     let patterns: Vec<&str> = matches.iter().copied().flat_map(Match::patterns).collect();
     let bytes: usize = if hosts == 0 { 0 } else { route.rules.iter().map(budget::rule_bytes).sum() };
     // The rules for streams have no matches.
     let weight = weight.max(1) * hosts + bytes / budget::BYTES_PER_MATCH;
-    let excess = budgets.charge(&route.metadata.namespace, weight, &patterns);
-    excess.or_else(|| matches.into_iter().find_map(expressions::problem))
+    budgets.charge(&route.metadata.namespace, weight, &patterns)
 }
 
 /// The listeners that the reference selects, with the route's hostnames on each.

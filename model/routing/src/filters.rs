@@ -3,10 +3,11 @@
 use naru_model::duration::parse_go;
 
 use super::{
+    access_annotations::restricts_access,
     backends::{Backends, UsedTargets},
     objects::{
         BackendReference, CorsSpec, GrpcMatch, GrpcRule, HeaderModifier, HttpFilter, HttpMatch, HttpRetry,
-        HttpRule, NamedMatch, PathModifier, RedirectSpec, StreamRule,
+        HttpRule, Meta, NamedMatch, PathModifier, RedirectSpec, StreamRule,
     },
     references::Referrer,
     status::Problem,
@@ -28,19 +29,27 @@ pub(super) struct RuleBuilder<'b> {
     from: Referrer<'b>,
     /// Whether the current rule has an unsupported filter.
     lacks_filter: bool,
+    /// Whether an annotation of another controller restricts the access to all rules.
+    is_restricted: bool,
     unsupported: Option<Problem>,
     unresolved: Option<Problem>,
     tls_targets: UsedTargets,
 }
 
 impl<'b> RuleBuilder<'b> {
-    pub(super) fn new(backends: &'b Backends<'b>, kind: &'static str, namespace: &'b str) -> Self {
-        let from = Referrer { kind, namespace };
+    pub(super) fn new(backends: &'b Backends<'b>, kind: &'static str, route: &'b Meta) -> Self {
+        let from = Referrer { kind, namespace: &route.namespace };
+        let restriction = route.annotations.iter().find(|(name, value)| restricts_access(name, value));
         Self {
             backends,
             from,
             lacks_filter: false,
-            unsupported: None,
+            is_restricted: restriction.is_some(),
+            unsupported: restriction.map(|(name, _)| {
+                let message =
+                    format!("the annotation {name} restricts access in a way that Naru cannot enforce");
+                Problem::new("UnsupportedValue", message)
+            }),
             unresolved: None,
             tls_targets: UsedTargets::new(),
         }
@@ -84,8 +93,8 @@ impl<'b> RuleBuilder<'b> {
     /// An unsupported filter may be meant to authenticate clients. So the rule's requests get an error, and do not fall
     /// through to another rule.
     fn closed_if_incomplete(&mut self, rule: Rule) -> Rule {
-        if std::mem::take(&mut self.lacks_filter) {
-            Rule { matches: rule.matches, ..Rule::default() }
+        if std::mem::take(&mut self.lacks_filter) || self.is_restricted {
+            Rule::closed(rule.matches)
         } else {
             rule
         }
@@ -139,6 +148,7 @@ impl<'b> RuleBuilder<'b> {
             }
             _ => None,
         };
+        self.lacks_filter |= made.is_none();
         let problem = match &made {
             Some(made) => problem(made),
             None => Some(format!("filters of type {} are not supported", filter.r#type)),

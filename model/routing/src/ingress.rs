@@ -1,6 +1,7 @@
 //! Ingresses, as routes of two listeners that all of them share: port 80, and port 443 with their certificates.
 //!
-//! Some annotations of ingress-nginx mean what they mean there, so that Ingresses can move here as they are.
+//! Some annotations of ingress-nginx mean what they mean there, so that Ingresses can move here as they are. An Ingress with any other
+//! annotation that restricts access is closed: it keeps its paths, and serves nobody.
 //!
 //! Specification: <https://kubernetes.io/docs/concepts/services-networking/ingress/>
 
@@ -12,6 +13,7 @@ use k8s_openapi::api::networking::v1::{
 
 use super::{
     Cluster, GatewayPort, GatewayService, Objects, Routing,
+    access_annotations::{is_host_wide, restricts_access},
     backends::check_type,
     budget::{self, BYTES_PER_MATCH, Budgets},
     client_limits::RouteLimits,
@@ -81,6 +83,15 @@ pub fn unknown_annotations(ingress: &Ingress) -> Vec<&str> {
     names.filter(|name| name.strip_prefix(PREFIX).is_some_and(|name| !ANNOTATIONS.contains(&name))).collect()
 }
 
+/// The Ingress's annotations that restrict access in a way that gateways cannot enforce.
+pub fn unsupported_restrictions(ingress: &Ingress) -> impl Iterator<Item = &str> {
+    let is_supported = |name: &str| name.strip_prefix(PREFIX).is_some_and(|name| ANNOTATIONS.contains(&name));
+    let annotations = ingress.metadata.annotations.iter().flatten();
+    let restrictions =
+        annotations.filter(move |(name, value)| !is_supported(name) && restricts_access(name, value));
+    restrictions.map(|(name, _)| name.as_str())
+}
+
 /// The name of the entry with an Ingress's rules for a host.
 pub(super) fn part_name(ingress: &ObjectKey, host: &str) -> String {
     format!("Ingress/{ingress}/{host}")
@@ -96,8 +107,11 @@ pub(super) fn route(
     routing: &mut Routing,
 ) {
     let services = &IndexedServices::new(cluster);
-    let own: Vec<_> =
-        oldest_first(objects).into_iter().map(|ingress| Annotated { ingress, cluster, services }).collect();
+    let annotated = |ingress| {
+        let is_closed = unsupported_restrictions(ingress).next().is_some();
+        Annotated { ingress, cluster, services, is_closed }
+    };
+    let own: Vec<_> = oldest_first(objects).into_iter().map(annotated).collect();
     if own.is_empty() && !is_shared {
         return;
     }
@@ -151,14 +165,15 @@ pub(super) fn route(
         });
     }
     let unassigned = service.err();
-    let canaries =
-        admitted.iter().filter(|ingress| ingress.is("canary")).flat_map(Annotated::canaries).collect();
+    let canaries = admitted.iter().filter(|ingress| ingress.is("canary") && !ingress.is_closed);
+    let canaries = canaries.flat_map(Annotated::canaries).collect();
+    let closed_hosts: ClosedHosts<'_> = admitted.iter().flat_map(Annotated::closed_hosts).collect();
     for ingress in &admitted {
-        let problems =
-            unassigned.iter().cloned().chain(ingress.problems()).chain(ingress.conflicts(owners)).collect();
+        let problems = unassigned.iter().cloned().chain(ingress.restrictions(&closed_hosts));
+        let problems = problems.chain(ingress.problems()).chain(ingress.conflicts(owners)).collect();
         routing.statuses.ingresses.insert(ingress.key(), problems);
         if !ingress.is("canary") {
-            ingress.add_routes(&canaries, owners, routing);
+            ingress.add_routes(&canaries, &closed_hosts, owners, routing);
         }
     }
 }
@@ -196,11 +211,16 @@ pub fn class_of(ingress: &Ingress) -> Option<&str> {
 /// The canary backends, by the host and path of the rule whose traffic they share.
 type Canaries = BTreeMap<(ObjectKey, String, String), Backend>;
 
+/// The annotations that close a whole host, by the namespace of their Ingress and that host.
+type ClosedHosts<'a> = BTreeMap<(&'a str, &'a str), &'a str>;
+
 #[derive(Clone, Copy)]
 struct Annotated<'a> {
     ingress: &'a Ingress,
     cluster: &'a dyn Cluster,
     services: &'a IndexedServices<'a>,
+    /// Whether the Ingress has [`unsupported_restrictions`].
+    is_closed: bool,
 }
 
 impl Annotated<'_> {
@@ -274,6 +294,32 @@ impl Annotated<'_> {
             weight += hosts.sum::<usize>().max(1);
         }
         weight
+    }
+
+    /// The hosts that this Ingress closes for the others of its namespace.
+    fn closed_hosts(&self) -> Vec<((&str, &str), &str)> {
+        let mut names = unsupported_restrictions(self.ingress);
+        let Some(name) = names.find(|name| is_host_wide(name)) else { return Vec::new() };
+        self.paths().map(|(host, _)| ((self.namespace(), host), name)).collect()
+    }
+
+    /// Names the annotations that close the Ingress, or some of its hosts.
+    fn restrictions(&self, closed_hosts: &ClosedHosts<'_>) -> Vec<Problem> {
+        let problem = |subject: String| {
+            let effect = if self.is("canary") { "the canary gets no requests" } else { "requests get 503" };
+            let message = format!(
+                "{subject} restricts access in a way that Naru cannot enforce, so {effect}: protect the application in another \
+                 way, and remove the annotation"
+            );
+            Problem::new("UnsupportedAccessRule", message)
+        };
+        let own = unsupported_restrictions(self.ingress).map(|name| format!("the annotation {name}"));
+        let hosts: BTreeSet<&str> = self.paths().map(|(host, _)| host).filter(|_| !self.is_closed).collect();
+        let of_others = hosts.into_iter().filter_map(|host| {
+            let name = closed_hosts.get(&(self.namespace(), host))?;
+            Some(format!("the annotation {name} of another Ingress for the host {host:?}"))
+        });
+        own.chain(of_others).take(MAX_PROBLEMS).map(problem).collect()
     }
 
     /// Why some requests cannot be served.
@@ -354,9 +400,19 @@ impl Annotated<'_> {
         self.paths().map(canary).collect()
     }
 
-    fn add_routes(&self, canaries: &Canaries, owners: &HostOwners<'_>, routing: &mut Routing) {
+    fn add_routes(
+        &self,
+        canaries: &Canaries,
+        closed_hosts: &ClosedHosts<'_>,
+        owners: &HostOwners<'_>,
+        routing: &mut Routing,
+    ) {
         let mut by_host: BTreeMap<&str, Vec<Rule>> = BTreeMap::new();
         for (host, path) in self.paths().filter(|(host, _)| owners.admit(host, self.namespace())) {
+            if let Some(rule) = self.closed_rule(path, closed_hosts.contains_key(&(self.namespace(), host))) {
+                by_host.entry(host).or_default().push(rule);
+                continue;
+            }
             let key = (
                 ObjectKey::new(self.namespace(), ""),
                 host.to_owned(),
@@ -375,7 +431,11 @@ impl Annotated<'_> {
             && owners.admit("", self.namespace())
         {
             let rule = self.rule(PathMatch::Prefix(String::new()), vec![self.backend(backend)]);
-            by_host.entry("").or_default().push(rule);
+            by_host.entry("").or_default().push(if self.is_closed {
+                Rule::closed(rule.matches)
+            } else {
+                rule
+            });
         }
         let has_tls = self.ingress.spec.as_ref().is_some_and(|spec| spec.tls.is_some());
         let redirects = self.is("force-ssl-redirect") || (has_tls && self.is("ssl-redirect"));
@@ -389,6 +449,20 @@ impl Annotated<'_> {
             let listeners: &[&str] = if redirects { &[HTTPS] } else { &[HTTP, HTTPS] };
             routing.table.parts.insert(part, self.part(host, listeners, rules));
         }
+    }
+
+    /// The rule for a path that must serve nobody. An expression that cannot be used would leave the requests for a restricted
+    /// path to other rules, so all that it may match is closed.
+    fn closed_rule(&self, path: &HTTPIngressPath, is_host_closed: bool) -> Option<Rule> {
+        let is_closed = self.is_closed || is_host_closed;
+        if !is_closed && self.source_ranges().next().is_none() {
+            return None;
+        }
+        let matcher = by_path(self.path_match(path));
+        if expressions::problem(&matcher).is_some() {
+            return Some(Rule::closed(vec![by_path(by_literal_start(path.path.as_deref().unwrap_or("/")))]));
+        }
+        is_closed.then(|| Rule::closed(vec![matcher]))
     }
 
     fn part(&self, host: &str, listeners: &[&str], rules: Vec<Rule>) -> Part {
@@ -422,6 +496,8 @@ impl Annotated<'_> {
             _ if self.is("use-regex") || self.annotation("rewrite-target").is_some() => {
                 PathMatch::Regex { pattern: format!("^(?i:{value})"), length: value.len() }
             }
+            // Other controllers read such a path as the start of a string, or as a pattern.
+            "ImplementationSpecific" if self.is_closed => by_literal_start(&value),
             _ => PathMatch::Prefix(value),
         }
     }
@@ -464,7 +540,7 @@ impl Annotated<'_> {
         })
     }
 
-    /// A backend whose Service or port is missing has port 0, on which nothing listens.
+    /// A backend whose Service or port cannot be used has port 0, on which nothing listens.
     fn backend(&self, backend: &IngressBackend) -> Backend {
         let protocol = self.annotation("backend-protocol").unwrap_or_default().to_ascii_uppercase();
         let service = backend.service.as_ref().map(|reference| {
@@ -488,6 +564,12 @@ impl Annotated<'_> {
         let problem = |what: &str| Problem::new("BackendNotFound", format!("the Service {key} {what}"));
         let indexed = self.services.get(&key).ok_or_else(|| problem("does not exist"))?;
         check_type(&key, &indexed.service)?;
+        if let Some(name) = &indexed.restriction {
+            let message = format!(
+                "the annotation {name} of the Service {key} restricts access in a way that Naru cannot enforce, so requests get 503"
+            );
+            return Err(Problem::new("UnsupportedAccessRule", message));
+        }
         let wanted = reference.port.clone().unwrap_or_default();
         let found = match wanted.number {
             Some(number) => indexed.with_number(number).first().copied(),
@@ -499,6 +581,15 @@ impl Annotated<'_> {
 
 fn by_path(path: PathMatch) -> Match {
     Match { path, method: None, headers: Vec::new(), query: Vec::new() }
+}
+
+/// Matches all paths that begin with the literal start of `pattern`, which may be a regular expression or a glob.
+fn by_literal_start(pattern: &str) -> PathMatch {
+    let is_special = |letter: char| !letter.is_ascii_alphanumeric() && !"/-_.~%".contains(letter);
+    let (start, rest) = pattern.split_at(pattern.find(is_special).unwrap_or(pattern.len()));
+    // A quantifier makes the last character optional.
+    let end = start.len().saturating_sub(usize::from(rest.starts_with(['?', '*', '{'])));
+    PathMatch::Regex { pattern: format!("^(?i:{})", &start[..end]), length: pattern.len() }
 }
 
 fn redirect_to_https(rule: &Rule) -> Rule {

@@ -10,6 +10,7 @@
 //! - <https://gateway-api.sigs.k8s.io/reference/api-spec/main/spec/>
 //! - <https://kubernetes.io/docs/concepts/services-networking/ingress/>
 
+mod access_annotations; // The restrictions of other controllers.
 mod attachment; // Attaches routes to listeners.
 mod backends; // The Services behind routes.
 mod budget; // What the routes of a namespace may cost.
@@ -41,11 +42,12 @@ pub use certificate::{ReadCertificateError, read_ca_certs, read_certificate};
 pub use expressions::{Expression, ExpressionError};
 pub use host_owners::{
     ClaimChange, ClaimSource, Domains, EXCLUSIVE_HOSTS, HostError, OWNED_HOSTS, RecordChanges,
-    claiming_http_routes, have_given_hosts, record_changes,
+    claiming_http_routes, granted_domains, have_given_hosts, record_changes,
 };
 pub use hostnames::{covers, is_wildcard};
 pub use ingress::{
     INGRESS_CONTROLLER, INGRESS_PORTS, INGRESS_SERVICE, class_of, is_own_class, unknown_annotations,
+    unsupported_restrictions,
 };
 pub use listeners::leads_to_gateway;
 pub use objects::*;

@@ -4,7 +4,7 @@ use std::{cell::RefCell, collections::BTreeMap, rc::Rc, sync::Arc};
 
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 
-use super::{Cluster, objects::ObjectKey};
+use super::{Cluster, access_annotations::restricts_access, objects::ObjectKey};
 
 /// The Services that one computation of the table has looked up.
 pub(super) struct IndexedServices<'a> {
@@ -15,6 +15,8 @@ pub(super) struct IndexedServices<'a> {
 /// A Service, with the positions of its ports.
 pub(super) struct IndexedService {
     pub service: Arc<Service>,
+    /// An annotation with which another controller restricts the access through Ingresses.
+    pub restriction: Option<String>,
     by_number: BTreeMap<i32, Vec<usize>>,
     by_name: BTreeMap<String, usize>,
 }
@@ -42,7 +44,10 @@ impl IndexedService {
             by_number.entry(port.port).or_default().push(position);
             by_name.extend(port.name.clone().map(|name| (name, position)));
         }
-        Self { service, by_number, by_name }
+        let mut annotations = service.metadata.annotations.iter().flatten();
+        let restriction =
+            annotations.find(|(name, value)| restricts_access(name, value)).map(|(name, _)| name.clone());
+        Self { service, restriction, by_number, by_name }
     }
 
     /// The ports with this number: at most one for each protocol.

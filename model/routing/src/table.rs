@@ -267,6 +267,14 @@ pub struct Rule {
     pub is_grpc: bool,
     /// Whether the second backend is an Application's canary. While it has no endpoint, the first one takes its share.
     pub has_canary: bool,
+    /// Whether the rule stands for an access rule that gateways cannot enforce. Its requests get 503, and reach no other rule.
+    pub is_closed: bool,
+}
+
+impl Rule {
+    pub(super) fn closed(matches: Vec<Match>) -> Self {
+        Self { matches, is_closed: true, ..Self::default() }
+    }
 }
 
 /// Parses an entry of [`Rule::source_ranges`]: a CIDR or a single address.

@@ -1,5 +1,6 @@
 //! Tests of the table and the statuses that result from given objects.
 
+mod access;
 mod budget;
 mod listeners;
 

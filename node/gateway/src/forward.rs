@@ -81,6 +81,10 @@ const NOT_LOCAL: RouteError = RouteError(
     StatusCode::NOT_FOUND,
     "names under .localhost are served only to clients on the cluster's own host",
 );
+const CLOSED: RouteError = RouteError(
+    StatusCode::SERVICE_UNAVAILABLE,
+    "the route has an access rule that this gateway cannot enforce",
+);
 const TOO_LARGE: RouteError = RouteError(StatusCode::PAYLOAD_TOO_LARGE, "the request is too large");
 const TOO_COSTLY: RouteError = RouteError(
     StatusCode::BAD_REQUEST,
@@ -274,6 +278,9 @@ impl Exchange<'_> {
     /// Handles the request as the rule says.
     async fn follow(&self, request: Request<Incoming>) -> Result<Response<Body>, RouteError> {
         let (rule, address) = (self.rule, self.address().ip());
+        if rule.is_closed {
+            return Err(CLOSED);
+        }
         if rule
             .source_ranges
             .as_ref()

@@ -100,6 +100,7 @@ pub struct Rule {
     /// Shared by the rules of the route.
     pub limiter: Arc<ClientLimiter>,
     pub is_grpc: bool,
+    pub is_closed: bool,
     has_canary: bool,
     split: SplitSequence,
 }
@@ -446,6 +447,7 @@ impl Rule {
             max_body_bytes: spec.max_body_bytes.into_iter().chain(route.limits.body_bytes).min(),
             limiter: Arc::clone(limiter),
             is_grpc: spec.is_grpc,
+            is_closed: spec.is_closed,
             has_canary: spec.has_canary,
             split: SplitSequence::default(),
         }

@@ -122,8 +122,17 @@ impl Kind for Ingresses {
         if class.or(annotated_class(ingress)).is_none_or(|class| class != OWN_CLASS) {
             return Vec::new();
         }
+        let restrictions: BTreeSet<&str> = naru_routing::unsupported_restrictions(ingress).collect();
+        let closing = restrictions.iter().map(|name| {
+            format!("annotation {name:?} restricts access in a way that the class {OWN_CLASS} cannot enforce: this Ingress serves nobody")
+        });
         let unknown = naru_routing::unknown_annotations(ingress).into_iter();
-        unknown.map(|name| format!("annotation {name:?} has no effect with the class {OWN_CLASS}")).collect()
+        let ignored = unknown.filter(|name| !restrictions.contains(name));
+        closing
+            .chain(
+                ignored.map(|name| format!("annotation {name:?} has no effect with the class {OWN_CLASS}")),
+            )
+            .collect()
     }
 
     fn columns(&self) -> &'static [Column] {

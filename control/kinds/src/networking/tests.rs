@@ -126,7 +126,10 @@ fn annotations_of_ingress_nginx_without_effect_are_reported() {
         let (object, _) = create(&Ingresses, &yaml);
         assert_eq!(Ingresses.annotation_warnings(&object), expected);
     };
-    let warning = "annotation \"nginx.ingress.kubernetes.io/auth-url\" has no effect with the class naru";
+    let warning = "annotation \"nginx.ingress.kubernetes.io/app-root\" has no effect with the class naru";
+    check("naru", "app-root", &[warning]);
+    let warning = "annotation \"nginx.ingress.kubernetes.io/auth-url\" restricts access in a way that the class naru cannot \
+                   enforce: this Ingress serves nobody";
     check("naru", "auth-url", &[warning]);
     check("naru", "rewrite-target", &[]);
     check("nginx", "auth-url", &[]);

@@ -539,7 +539,7 @@ async fn filters_that_would_be_unsafe_are_refused(fixture: &Fixture) {
         )
         .await;
     fixture.until_condition(&fixture.kubectl.namespace(), "guarded", "ResolvedRefs=False InvalidKind").await;
-    assert_eq!(fixture.entrance.get("guarded", "/admin").await.unwrap().0, 500);
+    assert_eq!(fixture.entrance.get("guarded", "/admin").await.unwrap().0, 503);
 }
 
 async fn requests_with_two_readings_are_refused(fixture: &Fixture) {

@@ -97,16 +97,21 @@ fn add_faulty(fixture: &Fixture<'_>) {
         ingress("blank", &[("allowlist-source-range", "")], "/", "one"),
         ingress("partly", &[("allowlist-source-range", "office, 127.0.0.1")], "/", "one"),
         ingress("pattern", &[("use-regex", "true")], "/(a", "one"),
-        ingress("external", &[("server-snippet", "return 200;")], "/", "outside"),
+        ingress("external", &[("proxy-buffering", "on")], "/", "outside"),
+        ingress("site", &[], "/", "one"),
+        for_host("site", ingress("staff", &[("auth-url", "http://login.default.svc/")], "/admin", "one")),
     ]);
     assert_eq!(warnings.matches("has no effect").count(), 1, "{warnings}");
-    assert!(warnings.contains("server-snippet"), "{warnings}");
+    assert!(warnings.contains("proxy-buffering") && warnings.contains("auth-url"), "{warnings}");
 }
 
 async fn faults_are_reported_and_admit_nobody(fixture: &Fixture<'_>) {
     fixture.until("typo", "/", "403").await;
     fixture.until("blank", "/", "403").await;
     fixture.until("partly", "/", "one /").await;
+    fixture.until("site", "/", "one /").await;
+    fixture.until("site", "/admin/users", "503").await;
+    fixture.kubectl.eventually_event("staff", "auth-url restricts access").await;
     fixture.kubectl.eventually_event("typo", "\"10.0.0.0/33\" is invalid").await;
     fixture.kubectl.eventually_event("pattern", "unclosed group").await;
     fixture.kubectl.eventually_event("external", "of type ExternalName").await;

@@ -176,12 +176,22 @@ impl<'a> Exchange<'a> {
     /// Authorizes the request, and records the decision.
     pub async fn authorize(&self, user: &User, attributes: &Attributes<'_>) -> Result<(), ApiError> {
         let authorizer = self.state.registry.authorizer();
-        let Some(record) = self.record.filter(|record| record.is_recorded()) else {
-            return authorizer.authorize(user, attributes).await;
-        };
-        let decision = authorizer.decide(user, attributes).await;
-        record.decided(&decision);
-        decision.enforce(user, attributes)
+        if let Some(record) = self.record.filter(|record| record.is_recorded()) {
+            let decision = authorizer.decide(user, attributes).await;
+            record.decided(&decision);
+            decision.enforce(user, attributes)?;
+        } else {
+            authorizer.authorize(user, attributes).await?;
+        }
+        self.revocation.require(attributes);
+        Ok(())
+    }
+
+    /// Requires a further permission, for as long as the request lasts. The audit log keeps the first decision.
+    pub async fn authorize_also(&self, attributes: &Attributes<'_>) -> Result<(), ApiError> {
+        self.state.registry.authorize(&self.user, attributes).await?;
+        self.revocation.require(attributes);
+        Ok(())
     }
 
     /// Authorizes the request, for a non-resource URL.

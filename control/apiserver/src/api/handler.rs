@@ -73,10 +73,18 @@ pub async fn handle(
         let handled = pin!(async {
             let (deadline, record) = (deadline?, record.as_ref());
             let handled = pin!(async {
+                let rbac_version = state.registry.authorizer().rbac.version();
                 // Authentication may call webhooks, so the deadline includes it.
                 let (sender, user) = identify(&state, &caller.certificate, &parts, record, &notes).await?;
                 seats.slot = state.open_requests.admit(state.registry.store(), &user, &parts)?;
-                revocation = Revocation::new(&state.registry, sender, &user, &parts, query.flag("watch"));
+                revocation = Revocation::new(
+                    &state.registry,
+                    rbac_version,
+                    sender,
+                    &user,
+                    &parts,
+                    query.flag("watch"),
+                );
                 let (label, encoding, seats) = (&mut label, &mut encoding, &mut seats);
                 let (state, parts, notes, revocation) = (&state, &parts, &notes, &revocation);
                 let exchange = Exchange {

@@ -35,7 +35,7 @@ pub async fn handle(
     if call.served.info.plural == "nodes" && forwarding::is_upgrade(&exchange.parts.headers) {
         // A node's upgraded connections are exec, attach and port-forward. They may begin with GET, and the node cannot
         // tell who sent them.
-        exchange.state.registry.authorize(&exchange.user, &call.attributes("create", "proxy")).await?;
+        exchange.authorize_also(&call.attributes("create", "proxy")).await?;
     }
     let target = Target::parse(call.name)?;
     let server = target.server(&exchange, call)?;

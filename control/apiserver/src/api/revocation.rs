@@ -1,22 +1,26 @@
 //! Ends requests whose user has lost access since they began, such as watches, logs and `exec`.
 //!
-//! Kubernetes checks a request only once. Here it also ends when its service account is deleted or expires, or its tenant is
-//! suspended. A changed role or an expired token does not end it, because clients rely on that.
+//! Kubernetes checks a request only once. Here it also ends when its service account is deleted or expires, its tenant is
+//! suspended, or the roles no longer allow it. An expired token does not end it, because clients rely on that.
+//!
+//! Writes do no work for open requests. Each request checks itself once a second, and is authorized again only if roles or bindings
+//! have changed since.
 
 use std::{io, pin::Pin, sync::Arc, time::Duration};
 
 use bytes::Buf as _;
 use futures::{FutureExt as _, StreamExt as _, stream};
-use http::request::Parts;
+use http::{HeaderMap, request::Parts};
 use http_body_util::BodyDataStream;
 use k8s_openapi::jiff::Timestamp;
 use naru_access::{
     audit::Target,
-    auth::{User, account_of, revocation::check_account},
+    auth::{Attributes, User, account_of, revocation::check_account},
 };
 use naru_model::ApiError;
+use parking_lot::Mutex;
 
-use super::body::Body;
+use super::{body::Body, impersonation::impersonated};
 use crate::registry::Registry;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -31,11 +35,27 @@ struct OpenRequest {
     sender: Arc<User>,
     user: Arc<User>,
     target: Target,
+    /// The headers of a request with impersonation.
+    impersonation: Option<HeaderMap>,
+    /// The version of the roles before the request was authorized.
+    rbac_version: u64,
+    /// What the request has been authorized for. Locked to add to the list, or to clone it.
+    permissions: Mutex<Vec<Arc<Permission>>>,
+}
+
+/// [`Attributes`] that own their texts.
+struct Permission {
+    target: Target,
+    verb: String,
+    field_selector: String,
+    label_selector: String,
 }
 
 impl Revocation {
+    /// `rbac_version` must have been read before the impersonation was authorized.
     pub fn new(
         registry: &Registry,
+        rbac_version: u64,
         sender: Arc<User>,
         user: &Arc<User>,
         parts: &Parts,
@@ -48,7 +68,22 @@ impl Revocation {
         if let Some(rest) = parts.uri.path().trim_matches('/').strip_prefix("naru/v1/namespaces/") {
             target.namespace = rest.split('/').next().unwrap_or_default().into();
         }
-        Self(Some(Arc::new(OpenRequest { registry: registry.clone(), sender, user: user.clone(), target })))
+        Self(Some(Arc::new(OpenRequest {
+            registry: registry.clone(),
+            impersonation: (!Arc::ptr_eq(&sender, user)).then(|| parts.headers.clone()),
+            sender,
+            user: user.clone(),
+            target,
+            rbac_version,
+            permissions: Mutex::default(),
+        })))
+    }
+
+    /// Ends the request when its user loses this permission, which it has now.
+    pub fn require(&self, attributes: &Attributes<'_>) {
+        if let Some(request) = &self.0 {
+            request.permissions.lock().push(Arc::new(Permission::new(attributes)));
+        }
     }
 
     /// Runs `work`, and cancels it when the access is revoked.
@@ -81,12 +116,33 @@ impl Revocation {
 
 impl OpenRequest {
     async fn revoked(self: Arc<Self>) -> ApiError {
+        let mut checked = (self.rbac_version, 0);
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             if let Err(error) = self.check().await {
                 return error;
             }
+            // A permission that was added since the last check may have been decided by the roles before that.
+            let current = (self.registry.authorizer().rbac.version(), self.permissions.lock().len());
+            if current.0 != self.rbac_version
+                && current != checked
+                && let Err(error) = self.authorize_again().await
+            {
+                return error;
+            }
+            checked = current;
         }
+    }
+
+    async fn authorize_again(&self) -> Result<(), ApiError> {
+        if let Some(headers) = &self.impersonation {
+            impersonated(&self.sender, headers, || self.target.clone(), self.registry.authorizer()).await?;
+        }
+        let permissions = self.permissions.lock().clone();
+        for permission in permissions {
+            self.registry.authorize(&self.user, &permission.attributes()).await?;
+        }
+        Ok(())
     }
 
     async fn check(&self) -> Result<(), ApiError> {
@@ -98,5 +154,35 @@ impl OpenRequest {
             self.registry.authorize(&self.user, &self.target.attributes()).await?;
         }
         Ok(())
+    }
+}
+
+impl Permission {
+    fn new(attributes: &Attributes<'_>) -> Self {
+        let target = Target {
+            verb: "",
+            group: attributes.group.into(),
+            version: attributes.version.into(),
+            namespace: attributes.namespace.into(),
+            resource: attributes.resource.into(),
+            name: attributes.name.into(),
+            subresource: attributes.subresource.into(),
+            path: attributes.path.into(),
+        };
+        Self {
+            target,
+            verb: attributes.verb.into(),
+            field_selector: attributes.field_selector.into(),
+            label_selector: attributes.label_selector.into(),
+        }
+    }
+
+    fn attributes(&self) -> Attributes<'_> {
+        Attributes {
+            verb: &self.verb,
+            field_selector: &self.field_selector,
+            label_selector: &self.label_selector,
+            ..self.target.attributes()
+        }
     }
 }

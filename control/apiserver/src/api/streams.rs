@@ -45,7 +45,7 @@ pub async fn handle(
     if verb == "get" {
         // WebSockets can only begin with GET. The right to read pods must not be enough for that, so `create`
         // is required, too.
-        state.registry.authorize(&exchange.user, &call.attributes("create", subresource)).await?;
+        exchange.authorize_also(&call.attributes("create", subresource)).await?;
     }
     let options = connections::admit(&state.registry, call, subresource, &exchange.query, "").await?;
     let entry = state.registry.entry(call)?;

@@ -25,6 +25,7 @@ mod messages;
 mod patched;
 mod reads;
 mod responses;
+mod revocation;
 mod tables;
 
 use super::{Caller, ServerState, handle};

@@ -13,7 +13,14 @@ mod rules;
 pub use defaults::{AUTO_UPDATE, Defaults, defaults};
 pub use rules::{Rule, everything, missing};
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, PolicyRule, Role, RoleBinding};
 use naru_model::Object;
@@ -41,6 +48,7 @@ pub struct EscalationError(String);
 pub struct Rbac {
     /// The lock is held only to clone or replace the `Arc`.
     policy: RwLock<Arc<Policy>>,
+    version: AtomicU64,
 }
 
 /// The parts of the policy that have to be compiled again.
@@ -64,11 +72,16 @@ impl Rbac {
             let bindings = defaults.role_bindings.iter().filter(|binding| binding.namespace() == namespace);
             policy.set_namespace(namespace, roles, bindings);
         }
-        Self { policy: RwLock::new(Arc::new(policy)) }
+        Self { policy: RwLock::new(Arc::new(policy)), ..Self::default() }
     }
 
     fn read(&self) -> Arc<Policy> {
         self.policy.read().clone()
+    }
+
+    /// Grows with each change of roles or bindings. A decision made after this call has at least this version.
+    pub fn version(&self) -> u64 {
+        self.version.load(Ordering::Acquire)
     }
 
     pub fn is_allowed(&self, user: &User, attributes: &Attributes<'_>) -> bool {
@@ -185,6 +198,7 @@ impl Rbac {
             policy.set_namespace(namespace, roles, bindings);
         }
         *self.policy.write() = Arc::new(policy);
+        self.version.fetch_add(1, Ordering::Release);
     }
 }
 

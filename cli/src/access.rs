@@ -4,6 +4,8 @@
 //! The accounts have a namespace of their own: the role `edit` can get tokens for all accounts of its namespace, so a user
 //! could otherwise take a colleague's before being revoked.
 
+mod pod_security;
+
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::{
     authentication::v1::{TokenRequest, TokenRequestSpec},
@@ -114,6 +116,12 @@ impl Grant<'_> {
             bail!("there is no namespace {namespace}: create it with `naru tenant create {namespace}`");
         };
         let entry = kubeconfig::remote_cluster_entry(cluster).await?;
+        let bindings = Api::<RoleBinding>::namespaced(client.clone(), namespace);
+        let current = bindings.get_opt(&self.binding_name()).await?.map(|binding| binding.role_ref.name);
+        let role = role.map(Role::as_str).or(current.as_deref()).unwrap_or(Role::Edit.as_str());
+        if role != Role::View.as_str() {
+            pod_security::enforce_baseline(client, &owner).await?;
+        }
         create_if_missing(&namespaces, json!({ "metadata": { "name": ACCOUNTS } })).await?;
 
         let accounts = Api::<ServiceAccount>::namespaced(client.clone(), ACCOUNTS);
@@ -145,7 +153,7 @@ impl Grant<'_> {
             account = patched.context("cannot set the expiry")?;
         }
         let expiry = account.annotations().get(EXPIRES).map(|time| format!("{time} or ")).unwrap_or_default();
-        let role = self.bind(client, role).await?;
+        let role = self.bind(&bindings, role, current.as_deref()).await?;
 
         let spec =
             TokenRequestSpec { expiration_seconds: Some(TOKEN_SECONDS), ..TokenRequestSpec::default() };
@@ -162,14 +170,16 @@ impl Grant<'_> {
         Ok(())
     }
 
-    /// Gives the account `role`, or else the role that it has, or else `edit`. Returns that role's name.
-    async fn bind(&self, client: &kube::Client, role: Option<Role>) -> anyhow::Result<String> {
-        let (bindings, name) =
-            (Api::<RoleBinding>::namespaced(client.clone(), self.namespace), self.binding_name());
-        let current = bindings.get_opt(&name).await?.map(|binding| binding.role_ref.name);
-        let role = role.map(Role::as_str).or(current.as_deref()).unwrap_or(Role::Edit.as_str());
+    /// Gives the account `role` in place of `current`. Returns the name of the role that is stored.
+    async fn bind(
+        &self,
+        bindings: &Api<RoleBinding>,
+        role: &str,
+        current: Option<&str>,
+    ) -> anyhow::Result<String> {
+        let name = self.binding_name();
         // The role of a binding cannot change.
-        if current.as_deref().is_some_and(|current| current != role) {
+        if current.is_some_and(|current| current != role) {
             bindings.delete(&name, &DeleteParams::default()).await.context("cannot change the role")?;
         }
         let binding = json!({
@@ -177,7 +187,7 @@ impl Grant<'_> {
             "roleRef": { "apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": role },
             "subjects": [{ "kind": "ServiceAccount", "namespace": ACCOUNTS, "name": self.account_name() }],
         });
-        Ok(create_if_missing(&bindings, binding).await?.role_ref.name)
+        Ok(create_if_missing(bindings, binding).await?.role_ref.name)
     }
 
     fn kubeconfig(&self, cluster: &Value, token: &str) -> Value {

@@ -1,6 +1,6 @@
 //! `naru token`: the tokens with which other hosts join a cluster.
 
-use std::{net::SocketAddr, path::Path, time::Duration};
+use std::{io::IsTerminal as _, net::SocketAddr, path::Path, time::Duration};
 
 use anyhow::{Context as _, bail};
 use jiff::{SignedDuration, Timestamp};
@@ -79,11 +79,18 @@ pub async fn print_member_command(cluster: &Cluster) -> anyhow::Result<()> {
 
 /// Prints the commands with which other hosts join the cluster of a server that has just started, unless it is on a
 /// loopback address. Failures are logged, since the server works without this.
+///
+/// Only a terminal gets tokens: more people read a log than may join the cluster.
 pub async fn print_how_to_join(kubeconfig: &Path, listen: SocketAddr) {
     if listen.ip().is_loopback() {
         return;
     }
     let printing = async {
+        if !std::io::stdout().is_terminal() {
+            return output::say(
+                "to add a host, run `naru token create`, or `naru member add` for the control plane",
+            );
+        }
         let tokens = Tokens::of(&cluster::open(kubeconfig).await?).await?;
         let member = tokens.command(JoinPurpose::Member, &tokens.of_server(JoinPurpose::Member).await?);
         let node = tokens.command(JoinPurpose::Node, &tokens.of_server(JoinPurpose::Node).await?);

@@ -387,6 +387,11 @@ impl Host {
         self.dir().join(format!("{program}.log"))
     }
 
+    /// The standard output of `naru PROGRAM` since its last start.
+    pub fn output(&self, program: &str) -> String {
+        std::fs::read_to_string(self.output_file(program)).unwrap_or_default()
+    }
+
     fn output_file(&self, program: &str) -> PathBuf {
         self.dir().join(format!("{program}.out"))
     }

@@ -33,3 +33,5 @@ mod telemetry; // Merges what nodes have recorded.
 mod testing;
 mod upstream; // Connections to other servers.
 pub mod volumes; // Exports, imports, moves and backups of applications' volumes.
+
+pub use admission::pod_security::baseline_violations;

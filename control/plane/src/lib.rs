@@ -39,6 +39,7 @@ use naru_access::{
 };
 use naru_apimachinery::ApiClient;
 pub use naru_apiserver::api::members::{Candidate, NETWORK_FILE, Welcome};
+pub use naru_apiserver::baseline_violations;
 use naru_apiserver::{
     api::{
         ServerState,

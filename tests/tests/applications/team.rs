@@ -70,6 +70,26 @@ async fn access_is_for_one_namespace_and_ends_when_it_is_revoked() {
         assert!(revoked.kubectl().run(&["get", "pods"]).refused().contains("logged in"));
     }
     assert!(cluster.naru(&["access", "revoke", "nobody", "-n", "shop"]).refused().contains("has no access"));
+
+    a_grant_is_not_root_on_the_nodes(&cluster).await;
+}
+
+async fn a_grant_is_not_root_on_the_nodes(cluster: &Cluster) {
+    cluster.kubectl().apply(
+        "{apiVersion: apps/v1, kind: Deployment, metadata: {name: agent}, spec: {replicas: 0, selector: {matchLabels: {a: b}},
+          template: {metadata: {labels: {a: b}}, spec: {hostPID: true, containers: [{name: c, image: agent}]}}}}",
+    );
+    assert_matches(
+        &cluster.naru(&["access", "grant", "ci"]).refused(),
+        "*root on the nodes*Deployment agent*hostPID*",
+    );
+    cluster.naru(&["access", "grant", "dashboard", "--role", "view"]).ok();
+    cluster.kubectl().run(&["delete", "deployment", "agent"]).ok();
+    let pipeline = Teammate::grant(cluster, "ci", &[]);
+    pipeline.can_list_pods().await;
+    let pod = ["run", "probe", "--image=probe", "--dry-run=server"];
+    pipeline.kubectl().run(&pod).ok();
+    assert!(pipeline.kubectl().run(&[&pod[..], &["--privileged"]].concat()).refused().contains("baseline"));
 }
 
 #[tokio::test]

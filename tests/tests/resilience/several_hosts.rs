@@ -202,6 +202,12 @@ async fn whoever_may_not_join_gets_the_reason_and_nothing_changes() {
     let [mut amber, mut birch] = ["amber", "birch"].map(|name| network.host(name));
     let namesake = network.host("amber");
     amber.serve(&[]).await;
+    let advice =
+        async || Some(amber.output("server")).filter(|said| said.contains("to add a")).ok_or("nothing");
+    assert!(
+        !eventually("the server says how to join", advice).await.contains("--token"),
+        "a token is in the log"
+    );
     let (url, for_members, for_nodes) = (amber.url(), amber.token("member"), amber.token("node"));
 
     let parts: Vec<_> = for_members.split('.').collect();

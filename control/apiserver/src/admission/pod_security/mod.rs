@@ -26,7 +26,7 @@ use naru_store::{Key, Scope};
 
 use self::{
     common::Violation,
-    policy::{Level, Policy, Rule},
+    policy::{Level, Policy, Rule, Version},
 };
 use super::{
     chain::{Plugin, Write},
@@ -86,6 +86,13 @@ impl Plugin for PodSecurity {
         write.call.warn(would_violate(policy.warn));
         Ok(())
     }
+}
+
+/// How the pods of `template` violate the level `baseline`, if they do.
+pub fn baseline_violations(template: &PodTemplateSpec) -> Option<String> {
+    let rule = Rule { level: Level::Baseline, version: Version::LATEST };
+    let found = violations(rule, &template.metadata.clone().unwrap_or_default(), template.spec.as_ref()?);
+    (!found.is_empty()).then(|| details(&found))
 }
 
 /// Adds the annotation `pod-security.kubernetes.io/KEY` to the audit log.
@@ -199,7 +206,7 @@ fn warnings_of_pods(namespace: &str, pods: &[Arc<Pod>], rule: Rule) -> Vec<Strin
 mod tests {
     use serde_json::{Value, json};
 
-    use super::{policy::Version, *};
+    use super::*;
 
     fn check(level: Level, minor: u32, spec: Value, expected: &str) {
         let mut spec = spec;

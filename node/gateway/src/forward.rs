@@ -610,6 +610,10 @@ fn prepare(parts: &mut Parts, client: &Client, seen: Seen<'_>, upgrade: Option<H
     // Clients could forge these headers.
     headers.remove(CLIENT_HEADER);
     headers.remove(DELIVERY_TOKEN);
+    let forged: Vec<HeaderName> = headers.keys().filter(|name| poses_as_forwarded(name)).cloned().collect();
+    for name in forged {
+        headers.remove(name);
+    }
     headers.reserve(5);
     headers.insert(REAL_IP, client.address_header.clone());
     headers.insert(FORWARDED_FOR, client.address_header.clone());
@@ -618,6 +622,19 @@ fn prepare(parts: &mut Parts, client: &Client, seen: Seen<'_>, upgrade: Option<H
     if let Some(host) = headers.get(header::HOST).cloned() {
         headers.insert(FORWARDED_HOST, host);
     }
+}
+
+/// Whether a server may read this header in place of one that the gateway sets. Some prefer `Forwarded`, and those with CGI's
+/// variables cannot tell `_` from `-`.
+fn poses_as_forwarded(name: &HeaderName) -> bool {
+    let name = name.as_str();
+    if !name.contains('_') {
+        return name == "forwarded";
+    }
+    let name = name.replace('_', "-");
+    [REAL_IP, FORWARDED_FOR, FORWARDED_PROTO, FORWARDED_PORT, FORWARDED_HOST]
+        .iter()
+        .any(|own| own.as_str() == name)
 }
 
 /// Clients with HTTP/2 may send each cookie in a header of its own. Applications expect one (RFC 9113, section 8.2.3).
@@ -699,6 +716,19 @@ mod tests {
             correct_length(&mut response, is_head);
             let lengths: Vec<_> = response.headers().get_all(header::CONTENT_LENGTH).iter().collect();
             assert_eq!(lengths, expected, "{named:?}");
+        }
+    }
+
+    #[test]
+    fn other_spellings_of_the_headers_about_the_client_are_forged() {
+        for (name, expected) in [
+            ("forwarded", true),
+            ("x_real_ip", true),
+            ("x-forwarded_for", true),
+            ("x_api_key", false),
+            ("accept", false),
+        ] {
+            assert_eq!(poses_as_forwarded(&HeaderName::from_static(name)), expected, "{name}");
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use k8s_openapi::api::{
-    core::v1::{PersistentVolume, PersistentVolumeClaim},
+    core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim},
     storage::v1::{CSIDriver, CSIStorageCapacity, StorageClass},
 };
 use naru_model::{
@@ -11,7 +11,7 @@ use naru_model::{
     quantity::Quantity,
     selector,
     storage::{
-        NO_PROVISIONER, SELECTED_NODE, annotation, best_match, class_of, is_allowed_in, is_bound,
+        NO_PROVISIONER, SELECTED_NODE, annotation, best_match, class_of, is_allowed_in, is_bound, is_for,
         is_reachable, mismatch, requested, reservation, volume_name, waits_for_consumer,
     },
 };
@@ -137,8 +137,14 @@ impl UnboundClaim {
         };
         let node = cluster.preparations.node_of(key).or(annotation(&claim.metadata, SELECTED_NODE));
         let node = node.map(Into::into);
+        // As in the volume controller, a tenant gets no volume that is not reserved for it.
+        let namespace: Option<Arc<Namespace>> = object(cluster.objects, "namespaces", "", claim.namespace());
+        let is_tenant =
+            namespace.is_some_and(|namespace| naru_model::tenant::is_tenant(&namespace.metadata.labels));
         let suits = |volume: &Arc<PersistentVolume>| {
-            mismatch(volume, &claim).is_none() && !cluster.preparations.is_taken(volume.name())
+            (!is_tenant || is_for(volume, &claim))
+                && mismatch(volume, &claim).is_none()
+                && !cluster.preparations.is_taken(volume.name())
         };
         let candidates = volumes(cluster.objects).filter(suits).collect();
         let capacities = capacities(&class, cluster.objects);

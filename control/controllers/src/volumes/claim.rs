@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::api::{
-    core::v1::{PersistentVolume, PersistentVolumeClaim},
+    core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim},
     storage::v1::StorageClass,
 };
 use naru_application::volume::{LOCK, VolumeLock};
@@ -126,7 +126,11 @@ fn find_volume(claim: &PersistentVolumeClaim, view: &ClusterView<'_>) -> Plan {
     // The scheduler chooses volumes for these claims, together with the node. It has to consider them all.
     let is_scheduled = class.as_deref().is_some_and(waits_for_consumer);
     let volumes = view.cache.list::<PersistentVolume>(None);
-    if let Some(volume) = best_match(claim, volumes, |_| !is_scheduled) {
+    // A volume that was made by hand may hold anybody's files, so a tenant gets it only if it is reserved for the claim.
+    let namespace = view.cache.get::<Namespace>("", claim.namespace());
+    let is_tenant =
+        namespace.is_some_and(|namespace| naru_model::tenant::is_tenant(&namespace.metadata.labels));
+    if let Some(volume) = best_match(claim, volumes, |_| !is_scheduled && !is_tenant) {
         return bind(claim, &volume);
     }
     if class_name.is_none()

@@ -1,6 +1,6 @@
 use k8s_openapi::{
     api::{
-        core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod},
+        core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod},
         storage::v1::StorageClass,
     },
     apimachinery::pkg::apis::meta::v1::Time,
@@ -81,6 +81,20 @@ impl Binding {
         let (found, text) = self.0.events.last().expect("an event");
         assert!(found == reason && text.contains(message), "{found}: {text}");
     }
+}
+
+#[test]
+fn a_tenant_gets_only_a_volume_that_is_reserved_for_it() {
+    let mut cluster = Binding::default();
+    cluster.add::<Namespace>(
+        json!({"metadata": {"name": "default", "labels": {naru_model::tenant::LABEL: "true"}}}),
+    );
+    cluster.volume("free", json!({}));
+    cluster.claim(json!({}));
+    cluster.check_event("FailedBinding", "no persistent volumes available");
+    cluster.volume("reserved", json!({"spec": {"claimRef": {"namespace": "default", "name": "data"}}}));
+    cluster.settle();
+    assert_eq!(cluster.phase::<PersistentVolume>("", "reserved"), "Bound");
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::{
     collections::HashMap,
     fs::File,
     hash::{BuildHasher as _, RandomState},
-    io::{self, ErrorKind, IsTerminal as _, Read as _, Write as _},
+    io::{self, Read as _, Write as _},
     path::Path,
 };
 
@@ -292,14 +292,7 @@ async fn get(client: &kube::Client, url: String) -> anyhow::Result<()> {
         let status: serde_json::Value = serde_json::from_slice(&value).unwrap_or_default();
         bail!(status["message"].as_str().map_or_else(|| head.status.to_string(), str::to_owned));
     }
-    let mut stdout = io::stdout();
-    if stdout.is_terminal() {
-        return output::say(printable(&String::from_utf8_lossy(&value), &['\n', '\t']));
-    }
-    match stdout.write_all(&value).and_then(|()| stdout.flush()) {
-        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
-        written => written.context("cannot write to standard output"),
-    }
+    output::write_data(&value)
 }
 
 fn read_stdin() -> anyhow::Result<Vec<u8>> {

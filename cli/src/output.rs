@@ -1,16 +1,57 @@
 //! Terminal output: versions, logs and error messages.
+//!
+//! **Invariant:** all text is escaped on its way out: by [`say`], by this crate's own `eprintln!` and `eprint!`, and by the log.
+
+mod escape;
+
+pub use escape::{ProgramOutput, escaped, printable};
 
 use std::{
-    fmt::Display,
+    fmt::{self, Display},
     io::{ErrorKind, IsTerminal as _, Write as _},
 };
 
 use anyhow::Context as _;
 use jiff::Timestamp;
 use naru_model::version::Build;
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::{
+    EnvFilter,
+    field::RecordFields,
+    fmt::{
+        FormatFields,
+        format::{DefaultFields, Writer},
+    },
+};
 
 use crate::args::VersionArgs;
+
+/// Replaces the standard macro in this crate, so that no message can forget to escape the text that it quotes.
+macro_rules! eprint {
+    ($($argument:tt)+) => {
+        std::eprint!("{}", $crate::output::escaped(&format!($($argument)+)))
+    };
+}
+
+/// See `eprint!`.
+macro_rules! eprintln {
+    () => {
+        std::eprintln!()
+    };
+    ($($argument:tt)+) => {
+        std::eprintln!("{}", $crate::output::escaped(&format!($($argument)+)))
+    };
+}
+
+/// The fields of log records, which quote requests and the errors of guests.
+struct EscapedFields;
+
+impl<'writer> FormatFields<'writer> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&escaped(&text))
+    }
+}
 
 /// Sends logs to stderr: warnings by default, more with `-v`, and whatever `RUST_LOG` sets.
 pub fn init_logging(verbose: u8) {
@@ -23,6 +64,7 @@ pub fn init_logging(verbose: u8) {
     };
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(fallback));
     tracing_subscriber::fmt()
+        .fmt_fields(EscapedFields)
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
         .with_ansi(std::io::stderr().is_terminal())
@@ -34,7 +76,19 @@ pub fn init_logging(verbose: u8) {
 
 /// Writes a line to standard output. A closed pipe (`naru image ls | head -1`) is not an error.
 pub fn say(line: impl Display) -> anyhow::Result<()> {
-    match writeln!(std::io::stdout().lock(), "{line}") {
+    unless_closed(writeln!(std::io::stdout().lock(), "{}", escaped(&line.to_string())))
+}
+
+/// Writes data to standard output: unchanged to a file or a pipe, and as escaped lines to a terminal.
+pub fn write_data(data: &[u8]) -> anyhow::Result<()> {
+    let lacks_line_end = std::io::stdout().is_terminal() && !data.ends_with(b"\n");
+    let line_end: &[u8] = if lacks_line_end { b"\n" } else { b"" };
+    let mut output = ProgramOutput::data(std::io::stdout());
+    unless_closed(output.print(data).and_then(|()| output.print(line_end)))
+}
+
+fn unless_closed(written: std::io::Result<()>) -> anyhow::Result<()> {
+    match written {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
         written => written.context("cannot write to standard output"),
     }
@@ -69,19 +123,6 @@ pub fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [
     rows.iter().map(line).collect::<Vec<_>>().join("\n")
 }
 
-/// Escapes control characters other than `kept`, so that a guest's text cannot control the terminal.
-pub fn printable(text: &str, kept: &[char]) -> String {
-    let mut shown = String::new();
-    for character in text.chars() {
-        if character.is_control() && !kept.contains(&character) {
-            shown.extend(character.escape_default());
-        } else {
-            shown.push(character);
-        }
-    }
-    shown
-}
-
 /// Formats an error and its causes as one line, without repeated text or a trailing full stop.
 pub fn sentence(error: &anyhow::Error) -> String {
     let mut text = String::new();
@@ -101,8 +142,7 @@ pub fn sentence(error: &anyhow::Error) -> String {
             break; // The causes below repeat the same text.
         }
     }
-    // Texts of registries and images must not control the terminal.
-    text.replace(|letter: char| letter.is_control() && !matches!(letter, '\n' | '\t'), " ")
+    text
 }
 
 /// The cluster's error message, if the cluster refused the request.

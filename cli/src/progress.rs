@@ -42,7 +42,7 @@ struct Line {
 impl Line {
     fn write(&self, text: &str) {
         if self.is_terminal {
-            eprint!("\x1b[K{text}\r");
+            std::eprint!("\x1b[K{}\r", crate::output::printable(text, &[]));
         } else {
             eprintln!("{text}");
         }
@@ -52,7 +52,7 @@ impl Line {
 impl Drop for Line {
     fn drop(&mut self) {
         if self.is_terminal {
-            eprint!("\x1b[K");
+            std::eprint!("\x1b[K");
         }
     }
 }

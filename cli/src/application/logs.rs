@@ -2,7 +2,7 @@
 
 use std::{
     collections::VecDeque,
-    io::{self, ErrorKind, IsTerminal as _, Write as _},
+    io::{self, ErrorKind, Write as _},
     time::Duration,
 };
 
@@ -185,8 +185,7 @@ fn print(track: Track, line: &ArchivedLine, has_timestamps: bool) -> io::Result<
         (None, Track::Stable) => {}
     }
     // Guests log what their clients send, which must not control the terminal.
-    let text = if stdout.is_terminal() { &output::printable(&line.text, &['\t']) } else { &line.text };
-    writeln!(stdout, "{text}")
+    writeln!(stdout, "{}", output::printable(line.text.trim_end_matches('\r'), &['\t']))
 }
 
 fn time_of(line: &ArchivedLine) -> Timestamp {

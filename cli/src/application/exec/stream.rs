@@ -23,7 +23,7 @@ use tokio::sync::mpsc;
 use tokio_tungstenite::tungstenite::{self, Message};
 
 use super::terminal::{self, RawMode};
-use crate::stdin;
+use crate::{output::ProgramOutput, stdin};
 
 // The first byte of a message is its channel.
 const STDIN: u8 = 0;
@@ -67,7 +67,7 @@ pub async fn run(
         Some(error) = input_errors.recv() => {
             Err(error).context("cannot read standard input, so the command has got only a part of it")
         }
-        code = receive(messages) => code,
+        code = receive(messages, has_terminal) => code,
         never = send => match never {},
     }
 }
@@ -93,13 +93,18 @@ fn pings() -> BoxStream<'static, Message> {
 
 async fn receive(
     mut messages: impl Stream<Item = Result<Message, tungstenite::Error>> + Unpin,
+    has_terminal: bool,
 ) -> anyhow::Result<u8> {
     const BROKEN: &str = "the connection broke before the command's exit, so its outcome is unknown";
+    // An interactive session is there to let the program control the terminal.
+    let mut stdout =
+        if has_terminal { ProgramOutput::exact(io::stdout()) } else { ProgramOutput::data(io::stdout()) };
+    let mut stderr = ProgramOutput::text(io::stderr());
     loop {
         let Message::Binary(data) = messages.next().await.context(BROKEN)?.context(BROKEN)? else { continue };
         match data[..] {
-            [STDOUT, _, ..] => write(io::stdout(), data.slice(1..)).await?,
-            [STDERR, _, ..] => write(io::stderr(), data.slice(1..)).await?,
+            [STDOUT, _, ..] => stdout = write(stdout, data.slice(1..)).await?,
+            [STDERR, _, ..] => stderr = write(stderr, data.slice(1..)).await?,
             [STATUS, _, ..] => return exit_code(serde_json::from_slice(&data[1..])?),
             _ => {}
         }
@@ -107,9 +112,11 @@ async fn receive(
 }
 
 /// A slow reader must not hold up the input or the signals.
-async fn write(mut output: impl Write + Send + 'static, data: Bytes) -> anyhow::Result<()> {
-    let written =
-        tokio::task::spawn_blocking(move || output.write_all(&data).and_then(|()| output.flush())).await?;
+async fn write<W: Write + Send + 'static>(
+    mut output: ProgramOutput<W>,
+    data: Bytes,
+) -> anyhow::Result<ProgramOutput<W>> {
+    let written = tokio::task::spawn_blocking(move || output.print(&data).map(|()| output)).await?;
     written.context("cannot write the command's output")
 }
 
@@ -132,6 +139,8 @@ mod tests {
     #[tokio::test]
     async fn a_connection_that_ends_without_a_status_is_an_error() {
         let messages = [message(STATUS, b""), Message::Close(None)];
-        assert!(receive(stream::iter(messages).map(Ok)).await.unwrap_err().to_string().contains("unknown"));
+        assert!(
+            receive(stream::iter(messages).map(Ok), false).await.unwrap_err().to_string().contains("unknown")
+        );
     }
 }

@@ -28,7 +28,8 @@ use naru_wasm_capabilities::{
 use naru_wasm_crypto::Crypto;
 use naru_wasm_databases::{LoginCheck, Messaging, Mqtt, Mysql, Postgres, Redis, Sqlite, Tcp, Tls};
 pub use naru_wasm_databases::{
-    MigrationError, has_logins, on_runaway_statement, read_migrations, rejected_login,
+    MigrationError, MigrationStatus, has_logins, migration_checksum, on_runaway_statement, read_migrations,
+    rejected_login,
 };
 pub use naru_wasm_engine::{
     AccessError, Backpressure, CodeSource, ConnectDeadline, ConnectionAccount, CountedConnection,

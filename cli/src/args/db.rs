@@ -22,7 +22,7 @@ pub enum DbCommand {
         #[command(flatten)]
         database: DatabaseArgs,
     },
-    /// Replace a database with a SQLite file. Its present content becomes a restore point.
+    /// Replace a database with a SQLite file or an SQL dump. Its present content becomes a restore point.
     Import {
         /// The file. No program may be writing to it.
         file: PathBuf,

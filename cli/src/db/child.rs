@@ -15,17 +15,22 @@ use naru_data_client::{
     databases::{DatabaseName, DatabaseOperation, DatabaseResponse},
 };
 use naru_sqlite_vfs::{
-    Database, Maintenance, PageCache, Scratch, Unlimited,
+    Database, Intent, Maintenance, PageCache, Scratch, Session, Unlimited,
     rusqlite::{Connection, types::Value},
 };
+use naru_wasi_shim::{MigrationStatus, read_migrations};
+use tokio::runtime::Runtime;
 
 use super::{
     confinement,
-    pipe::{self, ALLOW_UNCONFINED, Job, Report, Row, SOURCE_FILE, TARGET_FILE},
+    migrations::MigrationFiles,
+    pipe::{self, ALLOW_UNCONFINED, Job, MigrationReport, Report, Row, SOURCE_FILE, TARGET_FILE},
 };
 use crate::output;
 
 const CACHE_BYTES: usize = 32 << 20;
+/// The database that a dump is loaded into, before it is checked like any other file.
+const LOADED_FILE: &str = "loaded.db";
 
 /// The parent, as the data store.
 struct Relay;
@@ -41,9 +46,13 @@ fn work() -> anyhow::Result<()> {
     // SQLite seeds its random numbers from a file, at their first use.
     Connection::open_in_memory()?.query_row("SELECT random()", [], |_| Ok(()))?;
     match job {
-        Job::Normalize => {
+        Job::Normalize { migrations } => {
             confine(true)?;
-            Ok(naru_sqlite_vfs::normalize(Path::new(SOURCE_FILE), Path::new(TARGET_FILE))?)
+            normalize(&migrations)
+        }
+        Job::CompareMigrations { name, migrations } => {
+            confine(false)?;
+            compare_stored(name, migrations)
         }
         Job::Sql { name, sql, scratch_dir } => {
             // Only a large transaction fails without this file.
@@ -68,8 +77,48 @@ fn confine(needs_files: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
+fn normalize(migrations: &MigrationFiles) -> anyhow::Result<()> {
+    let (mut source, target) = (Path::new(SOURCE_FILE), Path::new(TARGET_FILE));
+    if !naru_sqlite_vfs::is_database_file(source)? {
+        naru_sqlite_vfs::load_dump(source, Path::new(LOADED_FILE))?;
+        std::fs::remove_file(source)?;
+        source = Path::new(LOADED_FILE);
+    }
+    naru_sqlite_vfs::normalize(source, target)?;
+    if !migrations.is_empty() {
+        send(&Report::Migrations(compare(&Connection::open(target)?, migrations)?))?;
+    }
+    Ok(())
+}
+
+fn compare_stored(name: DatabaseName, migrations: MigrationFiles) -> anyhow::Result<()> {
+    let runtime = runtime()?;
+    let result = runtime.block_on(async {
+        let mut session = Session::new(open(name, None));
+        session.execute(Intent::Read, move |connection| compare(connection, &migrations)).await
+    });
+    runtime.shutdown_background();
+    Ok(send(&Report::Migrations(result??))?)
+}
+
+fn compare(connection: &Connection, files: &MigrationFiles) -> anyhow::Result<MigrationReport> {
+    let names: Vec<_> = files.keys().cloned().collect();
+    let migrations = read_migrations("", &names, |name| Ok(files.get(name).cloned().unwrap_or_default()))?;
+    let status = MigrationStatus::read(connection, &migrations, "")?;
+    let edited = status.edited.iter().map(|&index| migrations[index].name.clone()).collect();
+    Ok(MigrationReport { edited, may_repeat: status.may_repeat })
+}
+
+fn runtime() -> io::Result<Runtime> {
+    tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_time().build()
+}
+
+fn open(name: DatabaseName, maintenance: Option<Maintenance>) -> Arc<Database> {
+    Database::new(Arc::new(Relay), name, Arc::new(Unlimited), PageCache::new(CACHE_BYTES), maintenance)
+}
+
 fn run_sql(name: DatabaseName, sql: &str, scratch: Arc<Scratch>) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_time().build()?;
+    let runtime = runtime()?;
     let mut last_columns: Vec<String> = Vec::new();
     let on_row = move |columns: &[String], values: &[Value]| {
         let changed = (last_columns != columns).then(|| columns.to_vec());
@@ -84,14 +133,7 @@ fn run_sql(name: DatabaseName, sql: &str, scratch: Arc<Scratch>) -> anyhow::Resu
             scratch,
             report: Box::new(|progress| _ = send(&Report::Progress(progress.to_string()))),
         };
-        let database = Database::new(
-            Arc::new(Relay),
-            name,
-            Arc::new(Unlimited),
-            PageCache::new(CACHE_BYTES),
-            Some(maintenance),
-        );
-        naru_sqlite_vfs::run_script(&database, sql, on_row).await
+        naru_sqlite_vfs::run_script(&open(name, Some(maintenance)), sql, on_row).await
     });
     runtime.shutdown_background();
     Ok(result?)

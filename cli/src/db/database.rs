@@ -10,6 +10,7 @@ use naru_data_client::{
     databases::{DatabaseName, DatabaseOperation, DatabaseResponse, Head, PAGE_BYTES, RestorePoint, Version},
 };
 
+use super::migrations::MigrationFiles;
 use crate::{
     args::{DatabaseArgs, TargetArgs},
     data::Connected,
@@ -71,17 +72,17 @@ impl<'a> Database<'a> {
         }
     }
 
-    /// The names of the migrations of the application's versions that serve or are wanted. They are for its default database.
-    pub async fn deployed_migrations(&self) -> anyhow::Result<Vec<String>> {
+    /// The migrations of the application's versions that serve or are wanted. They are for its default database.
+    pub async fn deployed_migrations(&self) -> anyhow::Result<MigrationFiles> {
         if !self.is_deployed || self.name.label != "default" {
-            return Ok(Vec::new());
+            return Ok(MigrationFiles::new());
         }
         let Connected { client, namespace, .. } = &self.cluster;
         let unreadable = || format!("cannot read the migrations of {}", self.name.owner);
         let applications = Api::<Application>::namespaced(client.clone(), namespace);
         let Application { spec, status, .. } =
             applications.get(&self.name.owner).await.with_context(unreadable)?;
-        let (status, mut names) = (status.unwrap_or_default(), Vec::new());
+        let (status, mut files) = (status.unwrap_or_default(), MigrationFiles::new());
         let serving =
             [status.version, status.canary_version].into_iter().filter_map(|number| status.record(number?));
         let versions = serving.map(|record| &record.version).chain([&spec.version]);
@@ -91,9 +92,9 @@ impl<'a> Database<'a> {
                 .get_opt(&map)
                 .await
                 .with_context(unreadable)?;
-            names.extend(map.and_then(|map| map.data).unwrap_or_default().into_keys());
+            files.extend(map.and_then(|map| map.data).unwrap_or_default());
         }
-        Ok(names)
+        Ok(files)
     }
 
     /// A line about the content that an import or a restore has replaced. `old` is the head before it, and `new` its own.

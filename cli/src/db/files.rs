@@ -12,6 +12,7 @@ use naru_oci_fallback::Progress;
 
 use super::{
     database::{Database, bytes, size},
+    migrations::{self, MigrationFiles},
     parent,
     pipe::{SOURCE_FILE, TARGET_FILE},
 };
@@ -24,7 +25,9 @@ pub async fn import(database: &Database<'_>, file: &Path) -> anyhow::Result<()> 
     let (name, old) = (&database.name, database.head().await?);
     let (shutdown, progress) = (signals::shutdown_token()?, Progress::default());
     let checking = format!("checking {}", file.display());
-    let checked = shutdown.run_until_cancelled(shown(&checking, &progress, normalized(file))).await;
+    let migrations = database.deployed_migrations().await?;
+    let checked =
+        shutdown.run_until_cancelled(shown(&checking, &progress, normalized(file, &migrations))).await;
     let checked = checked.unwrap_or_else(|| bail!("interrupted"));
     let checked =
         checked.with_context(|| format!("cannot import {}, so {name} is unchanged", file.display()))?;
@@ -41,8 +44,8 @@ pub async fn import(database: &Database<'_>, file: &Path) -> anyhow::Result<()> 
     database.undo_hint(old, new).await.map_or(Ok(()), output::say)
 }
 
-/// A checked copy of a SQLite file, in the form that the store takes. It has no name on the disk.
-async fn normalized(file: &Path) -> anyhow::Result<File> {
+/// A checked copy of a SQLite file or a dump, in the form that the store takes. It has no name on the disk.
+async fn normalized(file: &Path, migrations: &MigrationFiles) -> anyhow::Result<File> {
     let mut dir = tempfile::Builder::new();
     let dir = dir.prefix("naru-import-").permissions(std::fs::Permissions::from_mode(0o700)).tempdir();
     let dir = dir.context("cannot create a temporary directory; set TMPDIR")?;
@@ -52,7 +55,8 @@ async fn normalized(file: &Path) -> anyhow::Result<File> {
     tokio::task::spawn_blocking(move || copy_with_journals(&source, &copy))
         .await?
         .with_context(|| format!("cannot copy it to {}", dir.path().display()))?;
-    parent::normalize(dir.path()).await?;
+    let report = parent::normalize(dir.path(), migrations.clone()).await?;
+    migrations::check_import(&report, migrations)?;
     Ok(File::open(dir.path().join(TARGET_FILE))?)
 }
 

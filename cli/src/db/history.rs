@@ -81,7 +81,6 @@ pub async fn restore(source: &Database<'_>, at: Moment, to: Option<&str>) -> any
     target.undo_hint(old, new).await.map_or(Ok(()), output::say)
 }
 
-/// The version with that number, or the latest that was committed by that time.
 /// Fails if the restore would undo a migration that the application has. Its pods would apply that again, with all its damage.
 async fn check_migrations(database: &Database<'_>, point: &RestorePoint) -> anyhow::Result<()> {
     let deployed = database.deployed_migrations().await?;
@@ -92,7 +91,7 @@ async fn check_migrations(database: &Database<'_>, point: &RestorePoint) -> anyh
             points.iter().take_while(|later| later.version.number >= point.version.number).collect();
         let mut undone =
             later.iter().filter_map(|later| later.reason.as_ref()?.strip_prefix(BEFORE_MIGRATION));
-        if let Some(name) = undone.find(|undone| deployed.iter().any(|name| name.starts_with(undone))) {
+        if let Some(name) = undone.find(|undone| deployed.keys().any(|name| name.starts_with(undone))) {
             bail!(
                 "{} would apply the migration {name} again: first roll it back or deploy it without that file, or restore a copy \
                  with --to",
@@ -105,6 +104,7 @@ async fn check_migrations(database: &Database<'_>, point: &RestorePoint) -> anyh
     Ok(())
 }
 
+/// The version with that number, or the latest that was committed by that time.
 async fn choose(database: &Database<'_>, at: Moment) -> anyhow::Result<RestorePoint> {
     let see = format!("see `naru db history {}`", database.flags());
     let wanted = match at {

@@ -8,6 +8,7 @@ mod confinement;
 mod database; // One database, as the flags name it.
 mod files; // Import and export.
 mod history; // Restore points.
+mod migrations; // Compares them with a database's record.
 mod parent; // Starts SQLite's process, and relays its requests.
 mod pipe; // The messages between the two.
 mod rows; // Prints the rows of queries.
@@ -25,6 +26,7 @@ use crate::{
 };
 
 pub use child::run_process;
+pub use migrations::check_migrations;
 
 pub async fn run(command: DbCommand) -> anyhow::Result<()> {
     match command {
@@ -77,14 +79,18 @@ async fn run_sql(args: &DatabaseArgs, sql: Option<String>) -> anyhow::Result<()>
             if io::stdin().is_terminal() {
                 eprintln!("naru: type the statements, and then Ctrl-D");
             }
-            io::read_to_string(io::stdin()).context("cannot read the statements from standard input")?
+            io::read_to_string(io::stdin())
+                .context("cannot read the statements from standard input, which must be UTF-8, not UTF-16")?
         }
     };
+    // Both `sqlite3 .dump` and `wrangler d1 export` begin with a pragma about foreign keys.
+    let is_dump = sql.lines().next().is_some_and(|line| line.contains("foreign_keys="));
     let mut printer = rows::Printer::new(io::stdout().is_terminal(), output::say);
     let result =
         parent::run_sql(&*database.cluster.service, &database.name, sql, |row| printer.print(row)).await;
     printer.flush()?;
-    result.with_context(|| format!("cannot run the statements on {}", database.name))
+    let hint = if is_dump { " (to load a dump, use `naru db import`)" } else { "" };
+    result.with_context(|| format!("cannot run the statements on {}{hint}", database.name))
 }
 
 async fn remove(database: &Database<'_>, is_confirmed: bool) -> anyhow::Result<()> {

@@ -13,11 +13,16 @@ use tokio::{
     process::{Child, ChildStdin, ChildStdout, Command},
 };
 
-use super::pipe::{self, ALLOW_UNCONFINED, Job, MAX_REPORT_BYTES, Report, Row};
+use super::{
+    migrations::MigrationFiles,
+    pipe::{self, ALLOW_UNCONFINED, Job, MAX_REPORT_BYTES, MigrationReport, Report, Row},
+};
 use crate::{children, output, signals};
 
 /// The place of large transactions without `TMPDIR`. Many hosts keep `/tmp` in memory.
 const SCRATCH_DIR: &str = "/var/tmp";
+
+const UNEXPECTED: &str = "SQLite's process has sent an unexpected message";
 
 /// Dropping it kills the process.
 struct SqliteProcess {
@@ -61,6 +66,7 @@ pub async fn run_sql(
                 }
                 Report::Row(row) => on_row(row)?,
                 Report::Progress(text) => eprintln!("naru: {:.200}", output::printable(&text, &[])),
+                Report::Migrations(_) => bail!(UNEXPECTED),
                 Report::Finished(result) => return process.finish(result).await,
             }
         }
@@ -72,16 +78,39 @@ pub async fn run_sql(
     {
         let _ = service.database(name, operation).await;
     }
-    result.context("interrupted; the last transaction was committed either completely or not at all")?
+    result.context("interrupted; the last transaction was committed either completely or not at all, and earlier ones stay")?
 }
 
-/// Has [`pipe::SOURCE_FILE`] in `dir` checked, and copied to [`pipe::TARGET_FILE`]. The process can open no other files.
-pub async fn normalize(dir: &Path) -> anyhow::Result<()> {
-    let mut process = SqliteProcess::start(dir, &Job::Normalize).await?;
-    match process.receive().await? {
-        Report::Finished(result) => process.finish(result).await,
-        Report::Request(_) | Report::Row(_) | Report::Progress(_) => {
-            bail!("SQLite's process has sent an unexpected message")
+/// Compares `migrations` with the database's record. The process can only read.
+pub async fn compare_migrations(
+    service: &(dyn DataService + 'static),
+    name: &DatabaseName,
+    migrations: MigrationFiles,
+) -> anyhow::Result<MigrationReport> {
+    let job = Job::CompareMigrations { name: name.clone(), migrations };
+    let (mut process, mut report) = (SqliteProcess::start(Path::new("/"), &job).await?, None);
+    loop {
+        match process.receive().await? {
+            Report::Request(
+                operation @ (DatabaseOperation::Begin { lock: None, .. } | DatabaseOperation::Read { .. }),
+            ) => process.send(&service.database(name, operation).await).await?,
+            Report::Migrations(received) => report = Some(received),
+            Report::Finished(result) => return process.finish(result).await.and(report.context(UNEXPECTED)),
+            Report::Request(_) | Report::Row(_) | Report::Progress(_) => bail!(UNEXPECTED),
+        }
+    }
+}
+
+/// Has [`pipe::SOURCE_FILE`] in `dir`, a database or a dump, checked, copied to [`pipe::TARGET_FILE`], and compared with
+/// `migrations`. The process can open no other files.
+pub async fn normalize(dir: &Path, migrations: MigrationFiles) -> anyhow::Result<MigrationReport> {
+    let mut process = SqliteProcess::start(dir, &Job::Normalize { migrations }).await?;
+    let mut report = MigrationReport::default();
+    loop {
+        match process.receive().await? {
+            Report::Migrations(received) => report = received,
+            Report::Finished(result) => return process.finish(result).await.map(|()| report),
+            Report::Request(_) | Report::Row(_) | Report::Progress(_) => bail!(UNEXPECTED),
         }
     }
 }

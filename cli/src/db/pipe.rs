@@ -8,6 +8,8 @@ use std::{
 use naru_data_client::databases::{DatabaseName, DatabaseOperation};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
+use super::migrations::MigrationFiles;
+
 /// The files of [`Job::Normalize`], in the process's directory.
 pub const SOURCE_FILE: &str = "source.db";
 pub const TARGET_FILE: &str = "target.db";
@@ -20,7 +22,8 @@ pub const ALLOW_UNCONFINED: &str = "NARU_ALLOW_UNCONFINED_WORKER";
 #[derive(Serialize, Deserialize)]
 pub enum Job {
     Sql { name: DatabaseName, sql: String, scratch_dir: OsString },
-    Normalize,
+    CompareMigrations { name: DatabaseName, migrations: MigrationFiles },
+    Normalize { migrations: MigrationFiles },
 }
 
 /// A message from the process, which is not trusted.
@@ -30,7 +33,16 @@ pub enum Report {
     Request(DatabaseOperation),
     Row(Row),
     Progress(String),
+    Migrations(MigrationReport),
     Finished(Result<(), String>),
+}
+
+/// See [`naru_wasi_shim::MigrationStatus`].
+#[derive(Default, Serialize, Deserialize)]
+pub struct MigrationReport {
+    /// Their names.
+    pub edited: Vec<String>,
+    pub may_repeat: bool,
 }
 
 #[derive(Serialize, Deserialize)]

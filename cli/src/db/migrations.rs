@@ -1,0 +1,74 @@
+//! Refuses a deployment or an import after which a database's migrations would be skipped or repeated.
+
+use std::{collections::BTreeMap, fmt::Write as _};
+
+use anyhow::{Context as _, bail, ensure};
+use naru_data_client::{DataService, databases::DatabaseName};
+use naru_wasi_shim::migration_checksum;
+
+use super::{parent, pipe::MigrationReport};
+
+/// The SQL of each migration by its name, as in its ConfigMap.
+pub type MigrationFiles = BTreeMap<String, String>;
+
+/// Fails if one of `files` was edited after it was applied to the database. For an application that has not served yet
+/// (`is_first`), also if they may have been applied elsewhere. `flags` name the application for `naru db`.
+pub async fn check_migrations(
+    service: &(dyn DataService + 'static),
+    name: &DatabaseName,
+    files: &MigrationFiles,
+    is_first: bool,
+    flags: &str,
+) -> anyhow::Result<()> {
+    let report = parent::compare_migrations(service, name, files.clone()).await;
+    let report = report.with_context(|| format!("cannot check the migrations of {name}"))?;
+    // The report is not trusted, and the user may paste what is printed into a shell.
+    let edited: Vec<_> = files.iter().filter(|(file, _)| report.edited.contains(*file)).collect();
+    if !edited.is_empty() {
+        let names: Vec<_> = edited.iter().map(|(file, _)| file.as_str()).collect();
+        let updates: Vec<_> = edited.iter().map(|(file, sql)| acceptance(file, sql)).collect();
+        bail!(
+            "{} was edited after it was applied to {name}, and a migration runs only once: undo the edit, and put the change \
+             into a new file of a directory of migrations. If the database has the change already, or needs none, accept the \
+             edit with `naru db sql {flags} \"{}\"`",
+            names.join(", "),
+            updates.join("; ")
+        );
+    }
+    ensure!(
+        !(is_first && report.may_repeat),
+        "{name} has tables, but no record of migrations, so all would run, perhaps for the second time. Record those that \
+         it has had, with `naru db sql {flags} \"{}\"`; leave out the others",
+        recording(files)
+    );
+    Ok(())
+}
+
+/// Fails if the application would apply its `files` to an imported database that may have had them.
+pub fn check_import(report: &MigrationReport, files: &MigrationFiles) -> anyhow::Result<()> {
+    ensure!(
+        !report.may_repeat,
+        "it has tables, but no record of migrations, so the application would run all of its own, perhaps for the second \
+         time. Record those that it has had, by adding this to the file, and leave out the others: {};",
+        recording(files)
+    );
+    Ok(())
+}
+
+/// The statement that accepts this edit, but no later one.
+fn acceptance(file: &str, sql: &str) -> String {
+    let mut checksum = String::new();
+    for byte in migration_checksum(sql) {
+        let _ = write!(checksum, "{byte:02x}");
+    }
+    format!("UPDATE _naru_migrations SET sha256 = x'{checksum}' WHERE name = '{file}'")
+}
+
+/// The statements that mark all `files` as applied. The keys of a ConfigMap need no escaping.
+fn recording(files: &MigrationFiles) -> String {
+    let rows: Vec<_> = files.keys().map(|file| format!("('{file}')")).collect();
+    format!(
+        "CREATE TABLE _naru_migrations (name TEXT PRIMARY KEY); INSERT INTO _naru_migrations VALUES {}",
+        rows.join(", ")
+    )
+}

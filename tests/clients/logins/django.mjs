@@ -5,7 +5,7 @@ const PASSWORD = 'correct horse';
 const django = {
   name: 'django',
   create: (project) => project.run('python3', project.source('django/generate.py')),
-  flags: () => ['--secret', `DJANGO_SUPERUSER_PASSWORD=${PASSWORD}`],
+  flags: () => ['--unset', 'release', '--secret', `DJANGO_SUPERUSER_PASSWORD=${PASSWORD}`],
   register(_page, project) {
     const manage = (...args) => project.naru('task', '--app', project.name, '--', 'python', 'manage.py', ...args);
     manage('migrate');

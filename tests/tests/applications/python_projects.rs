@@ -153,12 +153,16 @@ async fn a_new_django_project_has_the_replicated_database_which_behaves_like_cpy
     finish(generate.env("PIP_NO_INDEX", "1").env("PIP_FIND_LINKS", tool("wheels"))).ok();
     let urls = fs::read_to_string(project.dir.join("mysite/urls.py")).unwrap();
     project.write("mysite/urls.py", &format!("{urls}import probes\nurlpatterns += probes.urlpatterns\n"));
-    project.write("naru.toml", "release = 'python manage.py migrate'");
     let requirements = fs::read_to_string(project.dir.join("requirements.txt")).unwrap();
     project.write("requirements.txt", "django<5.2");
     let refusal = project.deploy(&[]).refused();
     assert!(refusal.contains("5.1.15 does not work on Python 3.14"), "{refusal}");
     project.write("requirements.txt", &requirements);
+    let refusal = project.deploy(&[]).refused();
+    assert!(refusal.contains(r#"`release = "python manage.py migrate"`"#), "{refusal}");
+    project.write("naru.toml", "release = 'python manage.py migrate'");
+    let settings = fs::read_to_string(project.dir.join("mysite/settings.py")).unwrap();
+    project.write("mysite/settings.py", &format!("{settings}import os\nDEBUG = 'DEBUG' in os.environ\n"));
     let site = Site::at(&project.deploy(&["--replicas", "2"]).ok());
 
     assert!(site.get("/admin/login/").await.contains("/static/admin/css/base.css"));
@@ -180,4 +184,6 @@ async fn a_new_django_project_has_the_replicated_database_which_behaves_like_cpy
     // The probes have written a database outside a volume.
     let refusal = project.deploy(&["--no-build", "--yes", "--host", "shop.example.com"]).refused();
     assert!(refusal.contains(r#"add "shop.example.com" to ALLOWED_HOSTS"#), "{refusal}");
+    let refusal = project.deploy(&["--no-build", "--yes", "--env", "DEBUG=1"]).refused();
+    assert!(refusal.contains("DEBUG is on"), "{refusal}");
 }

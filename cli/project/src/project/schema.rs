@@ -1,6 +1,10 @@
-//! Finds the SQL files of a project whose manifest declares a database, but which configures no migrations.
+//! Finds the signs that a project's database would lack its tables or its rows. This file has the SQL files of a project whose
+//! manifest declares a database, but which configures no migrations.
 //!
 //! **Invariant:** such a file is only named, never applied: it may drop or empty tables.
+
+mod django;
+mod shipped; // SQLite files among the project's.
 
 use std::{
     collections::BTreeSet,
@@ -12,6 +16,7 @@ use std::{
 
 use walkdir::WalkDir;
 
+use super::Project;
 use crate::{checks::is_sql, shell::shell_word};
 
 /// The label of the database that gets an application's migrations.
@@ -68,10 +73,15 @@ impl UnappliedSchema {
         )
     }
 
-    /// A path of the project, as an argument of a command in the current directory.
     fn argument(&self, path: &Path) -> String {
-        let (path, current) = (self.dir.join(path), std::env::current_dir().unwrap_or_default());
-        shell_word(&path.strip_prefix(current).unwrap_or(&path).to_string_lossy())
+        argument(&self.dir.join(path))
+    }
+}
+
+impl Project {
+    /// One of its files, as an argument of a command in the current directory.
+    pub fn argument(&self, file: &str) -> String {
+        argument(&self.dir.join(file))
     }
 }
 
@@ -80,6 +90,11 @@ impl fmt::Display for UnappliedSchema {
         let names: Vec<_> = self.files.iter().take(MAX_NAMED).map(|file| file.to_string_lossy()).collect();
         write!(formatter, "{}{}", names.join(", "), if self.files.len() > MAX_NAMED { ", …" } else { "" })
     }
+}
+
+fn argument(path: &Path) -> String {
+    let current = std::env::current_dir().unwrap_or_default();
+    shell_word(&path.strip_prefix(current).unwrap_or(path).to_string_lossy())
 }
 
 fn sql_files(dir: &Path, depth: usize) -> Vec<PathBuf> {

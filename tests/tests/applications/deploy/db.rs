@@ -46,6 +46,11 @@ async fn a_database_is_queried_restored_and_deleted() {
         sql(&shop, "--app notes", "SELECT text, NULL, 1.0, x'0aff', char(27, 9) FROM notes; SELECT 2");
     assert_eq!(values.ok(), "first\tNULL\t1.0\tx'0aff'\t\\u{1b}\\t\n2\n");
     assert_matches(&sql(&shop, "--app notes", "SELECT * FROM absent").refused(), "*no such table: absent*");
+    let failing = "DELETE FROM notes;\nDELETE FROM absent";
+    assert_matches(&sql(&shop, "--app notes", failing).refused(), "*line 2: no such table*changed nothing*");
+    check_notes(&url, "first").await;
+    let partial = sql(&shop, "--app notes", "CREATE TABLE kept (a);\nBEGIN; DELETE FROM absent").refused();
+    assert_matches(&partial, "*line 2: no such table*up to the one in line 1 stay*");
     let outside = shop.cluster.temp_dir().join("outside.db");
     sql(&shop, "--app notes", &format!("VACUUM INTO '{}'", outside.display())).refused();
     assert!(!outside.exists());
@@ -118,6 +123,47 @@ async fn a_database_is_exported_and_imported_and_a_damaged_file_changes_nothing(
 }
 
 #[tokio::test]
+async fn migrations_are_neither_repeated_after_an_import_nor_skipped_after_an_edit() {
+    let shop = Fixture::start();
+    let (dir, dump) = (shop.cluster.temp_dir().join("migrations"), shop.cluster.temp_dir().join("dump.sql"));
+    fs::create_dir(&dir).unwrap();
+    fs::write(dir.join("1.sql"), "CREATE TABLE IF NOT EXISTS notes\n(text);").unwrap();
+    fs::write(dir.join("2.sql"), "UPDATE notes SET text = text || '!'").unwrap();
+    let deploy = format!("deploy {} --name notes --migrations {}", guest("spin5").display(), dir.display());
+    let import = |text: &str| {
+        fs::write(&dump, text).unwrap();
+        shop.naru(&format!("db import --app notes {}", dump.display()))
+    };
+    let run_remedy =
+        |refusal: &str| sql(&shop, "--app notes", refusal.rsplit('"').nth(1).expect(refusal)).ok();
+
+    let unrecorded = "CREATE TABLE notes (text); INSERT INTO notes VALUES ('once!');";
+    import(unrecorded).ok();
+    run_remedy(&shop.naru(&deploy).refused());
+    let url = shop.url(&deploy);
+    check_notes(&url, "once!").await;
+    assert_matches(&import(unrecorded).refused(), "*is unchanged*no record of migrations*");
+
+    fs::write(dir.join("1.sql"), "CREATE TABLE IF NOT EXISTS notes\r\n(text);\r\n").unwrap();
+    for edit in ["UPDATE notes SET text = 'edited'", "DELETE FROM notes"] {
+        fs::write(dir.join("2.sql"), edit).unwrap();
+        let refusal = shop.naru(&deploy).refused();
+        assert_matches(&refusal, "*: 2.sql was edited*");
+        run_remedy(&refusal);
+    }
+    shop.naru(&deploy).ok();
+    check_notes(&url, "once!").await;
+
+    let d1 = "CREATE TABLE d1_migrations (id, name, applied_at);
+        INSERT INTO d1_migrations (name) VALUES ('1.sql'), ('2.sql');";
+    import(&format!("{d1} {}", unrecorded.replace("once", "D1"))).ok();
+    // A pod notices the import with its first request, and checks the migrations before the second.
+    for _ in 0..2 {
+        check_notes(&url, "D1!").await;
+    }
+}
+
+#[tokio::test]
 async fn a_database_that_was_only_imported_is_deleted_unless_a_workload_uses_it() {
     let shop = Fixture::start();
     let path = shop.cluster.temp_dir().join("notes.db");
@@ -167,7 +213,7 @@ async fn the_status_reports_restore_points_that_gave_way_at_a_full_quota() {
     let shop = Fixture::start();
     shop.url("deploy @hello");
     shop.cluster.kubectl().run(&["create", "quota", "small", "--hard=naru.dev/data-bytes=1Mi"]).ok();
-    let rewrites = "UPDATE t SET a = randomblob(200000);".repeat(15);
+    let rewrites = "BEGIN IMMEDIATE; UPDATE t SET a = randomblob(200000); COMMIT;".repeat(15);
     let sql = format!("CREATE TABLE t AS SELECT 1 AS a; {rewrites}");
     finish(shop.command("db sql --app hello").arg(sql)).ok();
     eventually("the status has the warning", async || {

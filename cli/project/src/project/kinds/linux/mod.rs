@@ -35,6 +35,7 @@ use go::Go;
 use language::Language;
 use node::Node;
 use python::Python;
+pub use signs::Code;
 
 struct LinuxServer {
     dir: PathBuf,

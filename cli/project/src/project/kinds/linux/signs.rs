@@ -1,6 +1,6 @@
 //! Searches a server's source code for its port and for the stores that it uses. Nothing is run or parsed.
 
-use std::{fs, path::Path};
+use std::{fs, io::Read as _, path::Path};
 
 use super::files;
 use crate::{
@@ -10,6 +10,7 @@ use crate::{
 
 /// Larger files are generated. In bytes.
 const MAX_FILE_BYTES: u64 = 512 << 10;
+const SQLITE_HEADER: [u8; 16] = *b"SQLite format 3\0";
 /// The words in the paths of code that the server does not run.
 const UNUSED_WORDS: [&str; 9] =
     ["conftest", "docs", "e2e", "examples", "public", "spec", "test", "tests", "vendor"];
@@ -71,6 +72,26 @@ impl Code {
             code.push(("package.json".into(), package["dependencies"].to_string()));
         }
         Ok(Self(code))
+    }
+
+    /// Each file's relative path, and its text with double quotes and without indentation.
+    pub fn files(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().map(|(name, text)| (name.as_str(), text.as_str()))
+    }
+
+    /// The relative paths of the SQLite databases among the files that are deployed, whatever their names.
+    pub fn database_files(dir: &Path) -> anyhow::Result<Vec<String>> {
+        let is_database = |path: &Path| {
+            let mut header = [0; SQLITE_HEADER.len()];
+            path.is_file()
+                && fs::File::open(path).and_then(|mut file| file.read_exact(&mut header)).is_ok()
+                && header == SQLITE_HEADER
+        };
+        let entries = files::select(dir, false)?.entries;
+        let paths = entries.iter().map(walkdir::DirEntry::path).filter(|path| is_database(path));
+        Ok(paths
+            .filter_map(|path| Some(path.strip_prefix(dir).ok()?.to_string_lossy().into_owned()))
+            .collect())
     }
 
     /// The first file with one of `texts`, and that text.

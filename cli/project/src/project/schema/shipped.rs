@@ -1,0 +1,95 @@
+//! Finds the SQLite files in a project's image whose content the application would not get.
+
+use std::path::Path;
+
+use crate::project::{APP_DIR, Project, kinds::linux::Code};
+
+/// The options of a URI with which `sqlite3.connect` opens the image's own file.
+const READ_ONLY: [&str; 2] = ["mode=ro", "immutable="];
+
+impl Project {
+    /// The SQLite files, relative to its directory, that the volume at one of these `paths` of the container would hide.
+    pub fn databases_under_volume(&self, paths: &[String]) -> anyhow::Result<Vec<String>> {
+        let dirs: Vec<_> =
+            paths.iter().filter_map(|path| Path::new(path).strip_prefix(APP_DIR).ok()).collect();
+        if dirs.is_empty() || !(self.is_python_wasm() || self.linux_reason().is_some()) {
+            return Ok(Vec::new());
+        }
+        let mut files = Code::database_files(&self.dir)?;
+        files.retain(|file| dirs.iter().any(|dir| Path::new(file).starts_with(dir)));
+        Ok(files)
+    }
+
+    /// The SQLite files, relative to its directory, for which Python's `sqlite3` may open the replicated database instead.
+    pub fn replaced_databases(&self) -> anyhow::Result<Vec<String>> {
+        let mut files = if self.is_python_wasm() { Code::database_files(&self.dir)? } else { Vec::new() };
+        if !files.is_empty() {
+            let code = Code::read(&self.dir)?;
+            let sources =
+                || code.files().filter(|(file, _)| is_python(Path::new(file))).map(|(_, text)| text);
+            let uses_sqlite = sources().any(|text| text.to_ascii_lowercase().contains("sqlite"));
+            files.retain(|file| {
+                let name = file.rsplit('/').next().unwrap_or(file);
+                (uses_sqlite || sources().any(|text| text.contains(name)))
+                    && !sources().any(|text| opens_read_only(text, name))
+            });
+        }
+        Ok(files)
+    }
+
+    fn is_python_wasm(&self) -> bool {
+        let manifest = self.manifest();
+        !self.is_linux()
+            && (is_python(manifest)
+                || manifest.ends_with("requirements.txt")
+                || manifest.ends_with("pyproject.toml"))
+    }
+}
+
+fn is_python(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "py")
+}
+
+/// Whether the source names the file, and has a read-only URI that is not another file's.
+fn opens_read_only(source: &str, name: &str) -> bool {
+    let mut uris = source.lines().filter(|line| READ_ONLY.iter().any(|option| line.contains(option)));
+    source.contains(name)
+        && uris.any(|line| line.contains(name) || !(line.contains(".db?") || line.contains(".sqlite")))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn a_shipped_database_is_found_unless_it_is_reference_data_or_left_out() {
+        let dir = tempfile::tempdir().unwrap();
+        let database = [&b"SQLite format 3\0"[..], &[0; 8192]].concat();
+        fs::create_dir(dir.path().join("data")).unwrap();
+        for name in ["data/shop", "cities.db", "local.db"] {
+            fs::write(dir.path().join(name), &database).unwrap();
+        }
+        fs::write(dir.path().join("empty.db"), "").unwrap();
+        fs::write(dir.path().join(".naruignore"), "local.db").unwrap();
+        let project = |code: &str| {
+            fs::write(dir.path().join("app.py"), format!("{code}\ndef app(environ, respond): pass")).unwrap();
+            Project::detect(dir.path()).unwrap().unwrap()
+        };
+        for (code, expected) in [
+            ("", &[][..]),
+            ("import sqlite3", &["cities.db", "data/shop"]),
+            (
+                "sqlite3.connect('data/shop')\nsqlite3.connect('file:cities.db?mode=ro', uri=True)",
+                &["data/shop"],
+            ),
+            ("PATH = 'cities.db'\nsqlite3.connect(f'file:{PATH}?mode=ro', uri=True)", &["data/shop"]),
+        ] {
+            assert_eq!(project(code).replaced_databases().unwrap(), expected, "{code}");
+        }
+        let hidden = |path: &str| project("").databases_under_volume(&[path.into()]).unwrap();
+        assert_eq!(hidden("/app/data"), ["data/shop"]);
+        assert!(hidden("/data").is_empty());
+    }
+}

@@ -1,0 +1,35 @@
+//! Refuses a public Django whose source text turns `DEBUG` on. Naru's own servers also check the loaded settings when they
+//! start, but those of a Dockerfile do not.
+
+use std::collections::BTreeMap;
+
+use anyhow::bail;
+use naru_application::{ApplicationSpec, Exposure};
+use naru_project::Project;
+
+use crate::application::api::ApplicationApi;
+
+/// `secrets` are those that the deployment sets.
+pub async fn check(
+    api: &ApplicationApi,
+    spec: &ApplicationSpec,
+    secrets: &BTreeMap<String, String>,
+    project: Option<&Project>,
+) -> anyhow::Result<()> {
+    let is_public = spec.expose.unwrap_or_default() == Exposure::Public;
+    let Some(project) = project.filter(|project| is_public && project.is_django()) else { return Ok(()) };
+    // The values of earlier secrets are not read, and any variable may come from other Secrets or a patch.
+    let (stored, has_unseen) =
+        (api.secret_names().await?, !spec.secrets.is_empty() || spec.version.pod_template_patch.is_some());
+    let variable = |name: &str| match secrets.get(name) {
+        None if has_unseen || stored.contains(name) => Some(String::new()),
+        secret => secret.or_else(|| spec.version.env.get(name)).cloned(),
+    };
+    if let Some(file) = project.django_debug_file(variable)? {
+        bail!(
+            "DEBUG is on in {file}, so Django would show its settings and code to visitors: set DEBUG = False, or deploy \
+             with `--expose private`"
+        );
+    }
+    Ok(())
+}

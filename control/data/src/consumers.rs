@@ -39,7 +39,7 @@ pub enum DeliveryOutcome {
     Responded { status: u16, retry_after: Option<Duration> },
     /// The handler may have seen the message, but did not respond in time. Has the reason.
     Failed(String),
-    /// The handler has certainly not seen the message, so the attempt does not count. Has the reason.
+    /// The handler has not seen the message, or its pod was deleted meanwhile, so the attempt does not count. Has the reason.
     Unreachable(String),
 }
 

@@ -91,6 +91,19 @@ async fn a_message_that_traps_its_handler_is_kept_and_can_be_retried() {
 }
 
 #[tokio::test]
+async fn a_job_that_a_restart_interrupts_keeps_its_only_attempt() {
+    let queue = "[[queues]]\nname = 'mail'\nmax-attempts = 1\ntimeout = '10m'";
+    let shop =
+        Fixture::deploy(&format!("{queue}\n[pod-template-patch.spec]\nterminationGracePeriodSeconds = 1"));
+    shop.eventually_lists("mail 0 0").await;
+    shop.queue(&["send", "mail", "kv | default | set | begun | 1\nsleep | 500000"]).ok();
+    shop.eventually_has_value("begun", "1").await;
+    call(&shop.url, "kv | default | set | begun | 0").await;
+    shop.namespace.naru(&["restart", "shop"]).ok();
+    shop.eventually_has_value("begun", "1").await;
+}
+
+#[tokio::test]
 async fn a_schedule_runs_by_the_clock_or_by_a_command_and_shows_its_runs() {
     let schedule = |name: &str, cron: &str| {
         format!("[[schedules]]\nname = '{name}'\ncron = '{cron}'\nbody = 'kv | default | set | {name} | 1'\n")

@@ -7,6 +7,7 @@
 //! Not here: when a message is due, and what its outcome means (`naru_data`).
 
 mod agents; // Connections to nodes.
+mod interruption;
 mod pods; // The pods behind a target.
 mod request; // The request, its token and its outcome.
 
@@ -26,6 +27,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::{
     agents::{Agents, Sender},
+    interruption::{is_pod_deleted, may_be_interruption},
     pods::{ReadyPods, TargetPods},
     request::Tokens,
 };
@@ -201,7 +203,17 @@ impl Consumers for NodeConsumers {
 
     fn deliver<'a>(&'a self, consumer: &'a Consumer, delivery: Delivery) -> BoxFuture<'a, DeliveryOutcome> {
         Box::pin(async move {
+            let began = Instant::now();
             let outcome = self.send(consumer, &delivery).await;
+            if may_be_interruption(&outcome)
+                && began.elapsed() < delivery.timeout
+                && is_pod_deleted(&self.store.snapshot(), &delivery.namespace, consumer)
+            {
+                return DeliveryOutcome::Unreachable(format!(
+                    "pod {} was stopped during a delivery",
+                    consumer.pod
+                ));
+            }
             if matches!(outcome, DeliveryOutcome::Unreachable(_)) {
                 let mut pods = self.unreachable_pods.lock();
                 pods.retain(|_, time| time.elapsed() < AVOID_POD);

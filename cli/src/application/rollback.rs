@@ -48,6 +48,10 @@ pub async fn rollback(args: RollbackArgs) -> anyhow::Result<()> {
         }
         (false, _) => eprintln!("naru: returning {name} to version {}", record.number),
     }
+    let history = current.status.iter().flat_map(|status| &status.history);
+    for failing in history.filter(|other| other.failed_requests && other.number >= record.number) {
+        eprintln!("naru: version {} has failed most of its requests", failing.number);
+    }
     for variable in record.version.env.keys().filter(|variable| secrets.contains(*variable)) {
         eprintln!("naru: {} is a secret now, and keeps its current value", output::printable(variable, &[]));
     }
@@ -88,6 +92,14 @@ fn replaced_canary(application: &Application) -> Option<(&VersionRecord, Canary)
     Some((record, Canary { percent: status.canary_percent.unwrap_or(0) }))
 }
 
+/// Whether the version, or a later copy of it, has failed most of its requests. Only `--to` returns to such a one.
+fn has_failed_requests(application: &Application, record: &VersionRecord) -> bool {
+    let mut history = application.status.iter().flat_map(|status| &status.history);
+    history.any(|copy| {
+        copy.failed_requests && copy.number >= record.number && copy.version.is_restart_of(&record.version)
+    })
+}
+
 /// The version to return to. It is never one that has not been the stable version.
 fn target(application: &Application, number: Option<i64>) -> anyhow::Result<&VersionRecord> {
     let status = application.status.as_ref();
@@ -102,13 +114,23 @@ fn target(application: &Application, number: Option<i64>) -> anyhow::Result<&Ver
         let numbers: Vec<_> = good.map(|record| record.number.to_string()).collect();
         bail!("{number} is not one of the good versions in its history; give one of {}", numbers.join(", "));
     }
-    if application.spec.canary.is_some() || application.spec.version != serving.version {
+    let earlier = good.take_while(|record| record.number != serving.number);
+    let candidates =
+        earlier.filter(|record| record.version != serving.version && !is_reverted(application, record));
+    let (failing, working): (Vec<_>, Vec<_>) =
+        candidates.partition(|record| has_failed_requests(application, record));
+    let previous = working.last().copied();
+    if application.spec.canary.is_some() {
         return Ok(serving);
     }
-    let earlier = good.take_while(|record| record.number != serving.number);
-    let previous = earlier
-        .filter(|record| record.version != serving.version && !is_reverted(application, record))
-        .last();
+    if application.spec.version != serving.version {
+        // Withdrawing a failed fix would leave the application as broken as it is.
+        return Ok(previous.filter(|_| serving.failed_requests).unwrap_or(serving));
+    }
+    ensure!(
+        previous.is_some() || failing.is_empty(),
+        "its earlier versions have failed most of their requests; deploy a fix, or choose one in `naru history` with --to"
+    );
     previous.context("it has no earlier good version; deploy the one that you want, or choose one in `naru history` with --to")
 }
 
@@ -158,6 +180,29 @@ mod tests {
             assert_eq!(check(steps), Some(image), "{steps}");
         }
         assert_eq!(["ab<<", "abc<<<", "abc1<"].map(check), [None; 3]);
+    }
+
+    #[test]
+    fn a_rollback_skips_versions_that_have_failed_their_requests() {
+        // Each letter is a version with that image, and the last one serves. A capital one has failed its requests.
+        let check = |images: &str, desired: &str, to: Option<i64>| {
+            let record = |(number, image): (i64, char)| {
+                let version = json!({ "image": image.to_ascii_lowercase() });
+                json!({ "number": number, "state": "Good", "failedRequests": image.is_uppercase(), "version": version })
+            };
+            let history: Vec<_> = (1..).zip(images.chars()).map(record).collect();
+            let status = json!({ "version": images.len(), "history": history });
+            let application =
+                serde_json::from_value(json!({ "spec": { "image": desired }, "status": status })).unwrap();
+            target(&application, to).map(|record| record.number).map_err(|error| error.to_string())
+        };
+        assert_eq!(check("aBc", "c", None), Ok(1));
+        assert_eq!(check("abBc", "c", None), Ok(1));
+        assert_eq!(check("aBbc", "c", None), Ok(3));
+        assert_eq!(check("aBc", "c", Some(2)), Ok(2));
+        assert_eq!(check("aB", "failed", None), Ok(1));
+        assert_eq!(check("A", "failed", None), Ok(1));
+        assert!(check("Ab", "b", None).unwrap_err().contains("have failed most of their requests"));
     }
 
     #[test]

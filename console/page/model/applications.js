@@ -17,6 +17,7 @@ const FIELDS = new Map([
   ['program', 'kind of program'],
   ['port', 'port'],
   ['healthPath', 'health path'],
+  ['firstRequest', 'first request'],
   ['migrations', 'migrations'],
   ['release', 'release command'],
   ['keyValueStores', 'key-value stores'],
@@ -27,13 +28,13 @@ const FIELDS = new Map([
 export function toApplication(application) {
   const { spec = {}, status = {} } = application;
   const unmet = (type) => [condition(application, type)].find((found) => found && found.status !== 'True');
-  const history = (status.history ?? []).map(({ number, time, author, state, message, version }, index, all) => ({
+  const history = (status.history ?? []).map(({ number, time, author, state, failedRequests, message, version }, index, all) => ({
     number,
     createdAt: Date.parse(time),
     author: author && authorName(author),
     commit: version.commit && shortCommit(version.commit),
     image: version.image,
-    state,
+    state: failedRequests ? 'Failing' : state,
     message,
     changes: index > 0 ? changes(all[index - 1].version, version) : [],
   }));
@@ -102,5 +103,5 @@ function describeFailure({ notReady, version, desiredVersion, history }) {
 export function versionStatus({ version, canaryVersion, canaryPercent = 0 }, { number, state }) {
   if (number === version) return { tone: 'good', label: 'Serving' };
   if (number === canaryVersion) return { tone: 'accent', label: `Canary, ${canaryPercent}%` };
-  return { tone: { Failed: 'bad', Starting: 'busy' }[state] ?? 'quiet', label: state === 'Canary' ? 'Withdrawn' : state };
+  return { tone: { Failed: 'bad', Failing: 'bad', Starting: 'busy' }[state] ?? 'quiet', label: state === 'Canary' ? 'Withdrawn' : state };
 }

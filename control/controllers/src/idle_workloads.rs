@@ -112,7 +112,8 @@ impl Traffic {
             })
     }
 
-    fn counts(&self) -> Arc<TrafficCounts> {
+    /// The counts that [`ReadCounts`] has last fetched.
+    pub fn counts(&self) -> Arc<TrafficCounts> {
         self.counts.lock().clone()
     }
 }
@@ -123,7 +124,7 @@ fn full_name(service: &Service) -> String {
 }
 
 /// Fetches the counts for the next reconcile.
-struct ReadCounts(Arc<Traffic>);
+pub struct ReadCounts(pub Arc<Traffic>);
 
 impl fmt::Debug for ReadCounts {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -97,7 +97,7 @@ pub struct ControllerSettings {
     pub other_servers: Option<Arc<dyn OtherServers>>,
     /// Access to metrics for autoscalers. Without it, they do nothing.
     pub metrics: Option<Arc<dyn MetricsApis>>,
-    /// The nodes' traffic reports. Without them, no idle workload is scaled to zero.
+    /// The nodes' traffic reports. Without them, no idle workload is scaled to zero, and no version counts as failing.
     pub traffic: Option<Arc<dyn TrafficReports>>,
     /// Access to the controller services of storage drivers. Without it, only the drivers' own sidecars use them.
     pub storage_drivers: Option<Arc<dyn StorageDrivers>>,
@@ -135,6 +135,7 @@ pub fn spawn(client: &ApiClient, settings: ControllerSettings, supervisor: &Supe
     let runner = |controller| Runner::new(&mut hub, controller, client, RunnerSettings::default());
     let mut controllers = controllers(settings, client);
     if let Some(traffic) = traffic.clone() {
+        controllers.push(Arc::new(Typed(application::FailingVersions { traffic: traffic.clone() })));
         controllers.push(Arc::new(IdleWorkloads { catalog: client.catalog().clone(), traffic }));
     }
     let runners = controllers.into_iter().map(runner).collect::<Vec<_>>();

@@ -19,7 +19,7 @@ use crate::{
     names::{ApplicationName, TRACK},
     requests,
     scaling::{self, POD_IDLE_TIMEOUT},
-    secrets, service_container,
+    seccomp, secrets, service_container,
     template::{
         DEFAULT_PORT, KEY_VALUE_STORES, MIGRATIONS_VOLUME, PROGRAM, REQUEST_TIMEOUT, RESTARTED_AT,
         program_name, unpatched,
@@ -55,6 +55,9 @@ pub fn adopted_version(
     secrets::remove(name, &spec.secrets, pod);
     claim::unmount(name, pod);
     scaling::remove_tolerations(pod);
+    if version.program.unwrap_or_default() == ProgramKind::Process {
+        seccomp::remove(pod);
+    }
     if let (Some(container), Some(rendered)) =
         (main_container_mut(pod), base.spec.as_ref().and_then(main_container))
     {

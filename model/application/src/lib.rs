@@ -13,6 +13,7 @@ pub mod claim; // The claim with the application's data.
 mod cron_times; // The times of schedules.
 mod defaults; // Comparison of pod templates.
 mod failure; // Failed pods.
+pub mod first_request;
 mod handlers; // The queues and schedules of an application.
 pub mod http_server; // Counting and draining for programs that listen by themselves.
 pub mod image; // The digest of a version's image.
@@ -25,6 +26,7 @@ mod requests; // The requests that limits bring along.
 pub mod route;
 mod scaling;
 mod schema; // OpenAPI schemas in Kubernetes' form.
+pub mod seccomp;
 pub mod secrets;
 pub mod service_container;
 mod spec;

@@ -135,6 +135,10 @@ pub struct Version {
     /// A path that must respond with success before a pod gets requests, such as `/healthz`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health_path: Option<String>,
+    /// Whether a new version of a `wasi:http` service without a `healthPath` gets one `GET /` before it serves. It fails if
+    /// its handler throws or traps there, unless the serving version does so, too. The default is true.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub first_request: Option<bool>,
     /// The name of a ConfigMap with migrations for the SQLite database. Each is applied once, before the version starts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub migrations: Option<String>,
@@ -322,6 +326,13 @@ impl k8s_openapi::Metadata for Application {
 
     fn metadata_mut(&mut self) -> &mut ObjectMeta {
         &mut self.metadata
+    }
+}
+
+impl Version {
+    /// Whether the two differ at most by a restart.
+    pub fn is_restart_of(&self, other: &Self) -> bool {
+        *self == Self { restarted_at: self.restarted_at.clone(), ..other.clone() }
     }
 }
 

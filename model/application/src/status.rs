@@ -119,6 +119,13 @@ pub struct VersionRecord {
     /// The progress of its release command. Absent if it needs none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub release: Option<ReleaseState>,
+    /// Whether most of its requests had failed when its pods were last replaced. A rollback skips such a version.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub failed_requests: bool,
+    /// Whether its Linux containers get the seccomp profile `RuntimeDefault`. False if it first ran before that was the
+    /// default, so that an upgrade of Naru replaces no pod.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub default_seccomp: bool,
     /// The fields that a rollback restores.
     pub version: Version,
 }
@@ -132,7 +139,7 @@ pub enum VersionState {
     Starting,
     /// It has been ready as a canary only.
     Canary,
-    /// It has been the stable version. A rollback may choose it.
+    /// It has been the stable version. A rollback may choose it, unless it has failed its requests.
     Good,
     /// It exited, could not start, or missed its deadline.
     Failed,

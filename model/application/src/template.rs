@@ -24,7 +24,7 @@ use crate::{
     names::{ApplicationName, CONTAINER, Track},
     requests,
     scaling::{self, Idling, POD_IDLE_TIMEOUT},
-    secrets, service_container,
+    seccomp, secrets, service_container,
 };
 
 pub(crate) const DEFAULT_PORT: i32 = 8080;
@@ -55,6 +55,8 @@ pub struct TemplateContext {
     pub is_restricted: bool,
     /// The name by which clients reach the application, for the `Host` of its health check.
     pub host: Option<String>,
+    /// Leaves out the default seccomp profile. See [`crate::VersionRecord::default_seccomp`].
+    pub is_unconfined: bool,
 }
 
 /// Why a version's patch yields no pod template. No message names the patch's field.
@@ -110,6 +112,9 @@ pub fn pod_template(
         service_container::add(pod);
     }
     scaling::add_tolerations(pod);
+    if version.program.unwrap_or_default() == ProgramKind::Process && !context.is_unconfined {
+        seccomp::add(pod);
+    }
     if context.is_restricted {
         restrict(pod);
     }
@@ -329,6 +334,19 @@ mod tests {
         let removal = json!({ "spec": { "containers": [{ "name": "main", "$patch": "delete" }] } });
         let error = render(json!({ "podTemplatePatch": removal }), &context).unwrap_err();
         assert_eq!(error.to_string(), "it removes the container main");
+    }
+
+    #[test]
+    fn a_linux_container_has_the_default_seccomp_profile_unless_its_patch_names_another() {
+        let profile = |spec| {
+            let template = render(spec, &TemplateContext::default()).unwrap();
+            template["spec"]["securityContext"]["seccompProfile"]["type"].clone()
+        };
+        let patched = |context| json!({ "podTemplatePatch": { "spec": { "securityContext": context } } });
+        assert_eq!(profile(json!({})), "RuntimeDefault");
+        assert_eq!(profile(patched(json!({ "runAsUser": 7 }))), "RuntimeDefault");
+        assert_eq!(profile(patched(json!({ "seccompProfile": { "type": "Unconfined" } }))), "Unconfined");
+        assert_eq!(profile(json!({ "program": "Stateless" })), Value::Null);
     }
 
     #[test]

@@ -53,6 +53,9 @@ pub const STRICT_GROUPS: &str = "naru.dev/strict-groups";
 /// A container annotation: the paths at which it mounts an application's claim, as a JSON list.
 pub const KEPT_PATHS: &str = "naru.dev/kept-paths";
 
+/// A container annotation: the service gets one `GET /` before it is ready. The value is that of the pod's annotation.
+pub const FIRST_REQUEST: &str = "naru.dev/first-request";
+
 /// An annotation of a mount's image: the mount's `subPath`. Our version of CRI has no field for it.
 pub const IMAGE_SUB_PATH: &str = "naru.dev/image-sub-path";
 

@@ -80,6 +80,15 @@ async fn a_hono_project_uses_each_binding_of_its_wrangler_file_in_two_versions()
     assert!(refusal.contains("(Error): the application did not load: SyntaxError"), "{refusal}");
     assert_eq!(shop.get("/settings").await, "version two: undefined 3 hunter2");
 
+    // Nor does a handler that throws in its first request, whereas a status of its own passes.
+    project.write("src/index.ts", "export default { fetch: (_, env) => env.NOTES.get('title') }");
+    let refusal = project.naru(&["deploy"]).refused();
+    let summary = refusal.lines().find(|line| line.contains("did not start")).expect(&refusal);
+    assert!(summary.contains("GET /, has failed") && summary.contains("TypeError"), "{refusal}");
+    let own = r"export default { fetch: () => new Response('Internal Server Error\n', { status: 500 }) }";
+    project.write("src/index.ts", own);
+    project.deploy(&[]);
+
     // An entry without a default export has listeners, and its bindings are globals.
     let listener = "addEventListener('fetch', (event) => event.respondWith(
         DB.prepare('SELECT ? a').bind(API_KEY).first('a').then((text) => new Response(text))))";
@@ -99,7 +108,8 @@ async fn each_environment_runs_the_output_of_the_projects_own_build_with_its_own
     assert!(refusal.contains("calls the application auth, which this namespace lacks"), "{refusal}");
 
     let live = project.deploy(&[]);
-    assert_eq!(live.get("/").await, "live, built, visit 1, undefined");
+    // The first request of each deployment is a visit, and a new secret makes none.
+    assert_eq!(live.get("/").await, "live, built, visit 2, undefined");
     assert_eq!(live.get("/rules").await, "# Terms 0,255");
     assert_eq!(live.get("/page.txt").await, "static");
     let thrown = live.get("/waived").await;
@@ -109,8 +119,8 @@ async fn each_environment_runs_the_output_of_the_projects_own_build_with_its_own
     project.deploy(&[&["--environment=staging", "--name=auth", "--env=STAGE=auth"][..], &waivers].concat());
     let staging = project.deploy(&["--environment", "staging", "--no-build"]);
     project.naru(&["secret", "set", "KEY=test", "--environment", "staging"]).ok();
-    assert_eq!(staging.get("/").await, "staging, built, visit 1, test");
-    assert_eq!(staging.get("/service").await, "auth, built, visit 1, undefined");
+    assert_eq!(staging.get("/").await, "staging, built, visit 2, test");
+    assert_eq!(staging.get("/service").await, "auth, built, visit 2, undefined");
     assert_eq!(staging.get("/service-url").await, ["https://shop.example:8443/url?a"; 2].join(" "));
     assert!(project.naru(&["deploy", "--no-build"]).refused().contains("built for `env.staging`"));
 }

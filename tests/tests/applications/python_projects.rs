@@ -142,7 +142,12 @@ async fn the_template_reads_a_variable_and_is_refused_with_native_code_or_a_miss
     project.write("unused.py", "print 1");
 
     let site = Site::at(&project.deploy(&["--env", "SERVICE_NAME=the shop"]).ok());
-    assert_eq!(site.get("/").await, "Hello from the shop! This is visit 1.\n");
+    assert_eq!(site.get("/").await, "Hello from the shop! This is visit 2.\n");
+
+    // The first visit was the version's first request, which keeps out a handler that raises.
+    project.write("app.py", "def app(environ, start_response):\n    raise KeyError('title')\n");
+    let refusal = project.deploy(&[]).refused();
+    assert!(refusal.contains("GET /, has failed") && refusal.contains("KeyError: 'title'"), "{refusal}");
 }
 
 #[tokio::test]

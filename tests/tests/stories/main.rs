@@ -5,6 +5,7 @@
 mod applications;
 mod console;
 mod detached;
+mod first_request;
 mod gateway_tls;
 mod helm;
 mod images;

@@ -7,6 +7,11 @@ use crate::TraceId;
 /// The header with the ID by which the owner finds the reason of a failure: that of the request's trace.
 pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
+/// The header with one of [`crate::CAUSES`], if the runtime's first request to a version has failed. The body is the reason.
+pub const FAILURE_CAUSE: HeaderName = HeaderName::from_static("naru-failure-cause");
+/// The text for a client whose request has failed in the guest.
+pub const SERVICE_FAILED: &str = "the service failed";
+
 /// `text` is a constant, because reasons may contain addresses, queries or keys. They go to [`failure_line`].
 pub fn failure_response(status: StatusCode, text: &'static str, id: TraceId) -> Response<String> {
     let mut response = Response::new(format!("{text}\nrequest id: {id}\n"));

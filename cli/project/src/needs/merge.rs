@@ -24,6 +24,7 @@ const KEYS: &[(&str, &str, &[&str])] = &[
     ("backup.copy", "", &["storage", "backup", "copy"]),
     ("backup.dump", "", &["storage", "backup", "dump"]),
     ("expose", "--expose", &["expose"]),
+    ("first-request", "", &["firstRequest"]),
     ("health-path", "--health-path", &["healthPath"]),
     ("hosts", "--host", &["hosts"]),
     ("image-pull-secret", "--username", &["imagePullSecret"]),

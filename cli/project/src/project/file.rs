@@ -64,6 +64,8 @@ pub struct ProjectFile {
     /// A path that must respond with success before a pod gets requests, such as `/healthz`. Flag: `--health-path`.
     #[serde(deserialize_with = "url_path")]
     pub health_path: Option<String>,
+    /// With `false`, a new version gets no [first request](deploying.md#the-first-request), by which it fails if `GET /` throws.
+    pub first_request: Option<bool>,
     /// The maximum number of pods. With it, [an autoscaler](deploying.md#autoscaling) follows the requests in flight.
     pub max_replicas: Option<NonZeroU16>,
     /// A directory of migrations for the SQLite database, or one .sql file. Each is applied once. Flag: `--migrations`.

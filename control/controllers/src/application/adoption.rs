@@ -1,7 +1,9 @@
 //! Rebuilds the history from the live Deployments, for an Application that was created again or has lost its status.
 
 use k8s_openapi::api::core::v1::PodTemplateSpec;
-use naru_application::{ApplicationStatus, Version, VersionState, adopted_version, image, names::Track};
+use naru_application::{
+    ApplicationStatus, Version, VersionRecord, VersionState, adopted_version, image, names::Track, seccomp,
+};
 
 use super::{history, inputs::Inputs, rollout::Rollout};
 
@@ -13,7 +15,9 @@ pub fn record_versions(inputs: &Inputs<'_>, status: &mut ApplicationStatus) {
         let version = version_of(inputs, &template);
         let digest = image::named_digest(&template).filter(|digest| !version.image.ends_with(*digest));
         let number = history::add(status, version, state, None, inputs.now);
-        history::set_digest(status, number, digest.map(str::to_owned));
+        let record = history::record_mut(status, number)?;
+        record.image_digest = digest.map(str::to_owned);
+        record.default_seccomp = seccomp::has_default(&template);
         Some(number)
     };
     status.version = add(status, Track::Stable, VersionState::Good);
@@ -45,8 +49,12 @@ fn version_of(inputs: &Inputs<'_>, template: &PodTemplateSpec) -> Version {
         adopted_version(&inputs.name, inputs.spec, template, inputs.context.host.as_deref())
     };
     let (version, desired) = (adopted(template), &inputs.spec.version);
-    let is_desired = inputs
-        .template(desired, image::named_digest(template), Track::Stable)
-        .is_ok_and(|template| adopted(&template) == version);
+    let record = VersionRecord {
+        version: desired.clone(),
+        image_digest: image::named_digest(template).map(str::to_owned),
+        ..VersionRecord::default()
+    };
+    let is_desired =
+        inputs.template(&record, Track::Stable).is_ok_and(|template| adopted(&template) == version);
     if is_desired { desired.clone() } else { version }
 }

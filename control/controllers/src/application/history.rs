@@ -40,6 +40,10 @@ pub fn add(
     let is_released = version.release.is_empty() || earlier.is_some() || is_restart(status, &version);
     let release = (!is_released).then_some(ReleaseState::Pending);
     let image_digest = earlier.and_then(|record| record.image_digest.clone());
+    // A rollback or a restart gets the pods that have worked before.
+    let mut served = status.history.iter().filter(|record| record.state == VersionState::Good);
+    let original = served.rfind(|record| version.is_restart_of(&record.version));
+    let default_seccomp = original.is_none_or(|record| record.default_seccomp);
     status.history.push(VersionRecord {
         number,
         time,
@@ -49,6 +53,8 @@ pub fn add(
         log,
         image_digest,
         release,
+        failed_requests: false,
+        default_seccomp,
         version,
     });
     number
@@ -56,14 +62,17 @@ pub fn add(
 
 /// Whether `version` only gives new pods to one that serves. With a tag, it may have another image.
 fn is_restart(status: &ApplicationStatus, version: &Version) -> bool {
-    let plain = |version: &Version| Version { restarted_at: None, ..version.clone() };
     let mut serving =
         [status.version, status.canary_version].into_iter().filter_map(|number| status.record(number?));
-    version.image.contains('@') && serving.any(|record| plain(&record.version) == plain(version))
+    version.image.contains('@') && serving.any(|record| version.is_restart_of(&record.version))
+}
+
+pub fn record_mut(status: &mut ApplicationStatus, number: i64) -> Option<&mut VersionRecord> {
+    status.history.iter_mut().find(|record| record.number == number)
 }
 
 pub fn set_digest(status: &mut ApplicationStatus, number: i64, digest: Option<String>) {
-    if let Some(record) = status.history.iter_mut().find(|record| record.number == number) {
+    if let Some(record) = record_mut(status, number) {
         record.image_digest = digest;
     }
 }
@@ -147,7 +156,8 @@ pub fn prune(status: &mut ApplicationStatus) {
         if needed.contains(&Some(record.number)) || record.release == Some(ReleaseState::Running) {
             return true;
         }
-        let count = if record.state == VersionState::Good { &mut good } else { &mut others };
+        let has_worked = record.state == VersionState::Good && !record.failed_requests;
+        let count = if has_worked { &mut good } else { &mut others };
         *count += 1;
         *count <= KEPT && {
             bytes += serde_json::to_vec(record).map_or(0, |json| json.len());
@@ -158,7 +168,7 @@ pub fn prune(status: &mut ApplicationStatus) {
 }
 
 fn replace(status: &mut ApplicationStatus, new: VersionRecord) {
-    if let Some(old) = status.history.iter_mut().find(|old| old.number == new.number) {
+    if let Some(old) = record_mut(status, new.number) {
         *old = new;
     }
 }

@@ -12,7 +12,7 @@ use k8s_openapi::{
     jiff::Timestamp,
 };
 use naru_application::{
-    Application, ApplicationSpec, Exposure, TemplateContext, Version,
+    Application, ApplicationSpec, Exposure, TemplateContext, VersionRecord,
     conditions::{PROGRESSING, READY, REFUSED, WRITE_FAILED},
     image,
     names::{ApplicationName, Track},
@@ -99,6 +99,7 @@ impl<'a> Inputs<'a> {
             limit_ranges: ranges.flat_map(|range| range.limits).collect(),
             is_restricted: namespace_entry.is_some_and(|entry| tenant::is_restricted(&entry.meta.labels)),
             host: hosts.into_iter().chain([name.name.clone()]).find(|host| !host.starts_with('*')),
+            is_unconfined: false,
         };
         let mut inputs = Self {
             application,
@@ -154,22 +155,18 @@ impl<'a> Inputs<'a> {
         }
     }
 
-    /// The pod template of `version`, with the current secrets, and with the `digest` for its tag if that is known.
-    pub fn template(
-        &self,
-        version: &Version,
-        digest: Option<&str>,
-        track: Track,
-    ) -> Result<PodTemplateSpec, String> {
+    /// The pod template of the record's version, with the current secrets, and with the digest for its tag if that is known.
+    pub fn template(&self, record: &VersionRecord, track: Track) -> Result<PodTemplateSpec, String> {
+        let context = TemplateContext { is_unconfined: !record.default_seccomp, ..self.context.clone() };
         let mut template =
-            naru_application::pod_template(&self.name, self.spec, version, track, &self.context)
+            naru_application::pod_template(&self.name, self.spec, &record.version, track, &context)
                 .map_err(|error| format!("its podTemplatePatch does not apply: {error}"))?;
-        image::pin(&mut template, digest);
+        image::pin(&mut template, record.image_digest.as_deref());
         Ok(template)
     }
 
     pub fn target_template(&self, Target { record, track, .. }: &Target) -> Result<PodTemplateSpec, String> {
-        self.template(&record.version, record.image_digest.as_deref(), *track)
+        self.template(record, *track)
     }
 
     pub fn claim(&self) -> Option<Arc<PersistentVolumeClaim>> {

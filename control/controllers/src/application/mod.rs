@@ -11,6 +11,8 @@ mod autoscaling;
 mod canary; // The canary's share, and its removal.
 mod cleanup; // Secrets and ConfigMaps.
 mod concerns;
+mod failing_versions; // Versions that were ready, but failed their requests.
+mod first_request;
 mod hints;
 mod history;
 mod inputs;
@@ -26,4 +28,5 @@ mod stop;
 mod tests;
 mod workload; // Deployments, Services and the claim.
 
+pub use failing_versions::FailingVersions;
 pub use reconcile::Applications;

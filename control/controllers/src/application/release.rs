@@ -69,7 +69,7 @@ impl<'a> Releases<'a> {
             // The next reconcile reads this, and resumes the Job.
             record.release = Some(ReleaseState::Running);
         } else {
-            let template = match inputs.template(&record.version, None, Track::Stable) {
+            let template = match inputs.template(record, Track::Stable) {
                 Ok(template) => template,
                 Err(error) => return self.fail(record, &TaskFailure::NotStarted(error), None),
             };

@@ -4,6 +4,8 @@ mod adoption;
 mod autoscaling;
 mod canaries;
 mod errors;
+mod failing_versions;
+mod first_requests;
 mod images;
 mod objects;
 mod queues;

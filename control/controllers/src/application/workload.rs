@@ -7,13 +7,14 @@ use k8s_openapi::api::{
     core::v1::{PersistentVolumeClaim, PodTemplateSpec, Service},
 };
 use naru_application::{
-    KUBECTL_RESTARTED_AT, Version, canary_share, claim, is_equivalent, keep_awake, names::Track,
+    KUBECTL_RESTARTED_AT, Version, canary_share, claim, first_request::FIRST_REQUEST, is_equivalent,
+    keep_awake, names::Track,
 };
 use naru_model::{Object as _, telemetry::APPLICATION_VERSION};
 use serde_json::json;
 
 use super::{
-    autoscaling,
+    autoscaling, first_request,
     history::Target,
     inputs::Inputs,
     rollout::{Rollout, RolloutState, is_observed},
@@ -71,12 +72,17 @@ pub fn deployment_write(inputs: &Inputs<'_>, target: &Target, template: &PodTemp
     let resumed = stored.as_deref().and_then(stop::resumed);
     let live = resumed.as_ref().or(stored.as_deref());
     let must_run = target.is_trial && inputs.spec.replicas != Some(0);
+    let first_request = first_request::annotation(inputs, target, template);
     let with_template = |template: PodTemplateSpec| {
         let version = &target.record.version;
         let mut wanted =
             naru_application::deployment(&inputs.name, inputs.spec, version, target.track, template, live);
         let annotations = wanted.metadata.annotations.get_or_insert_default();
         annotations.insert(APPLICATION_VERSION.into(), target.record.number.to_string());
+        match &first_request {
+            Some(request) => annotations.insert(FIRST_REQUEST.into(), request.clone()),
+            None => annotations.remove(FIRST_REQUEST),
+        };
         wanted
     };
     let mut wanted = match live {

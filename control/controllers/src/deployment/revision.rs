@@ -6,6 +6,7 @@ use k8s_openapi::{
     api::apps::v1::{ReplicaSet, ReplicaSetSpec},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+use naru_application::first_request::FIRST_REQUEST;
 use naru_model::{
     Object,
     owner::{controller_reference, is_controlled_by},
@@ -25,8 +26,15 @@ const MAXIMUM: &str = "deployment.kubernetes.io/max-replicas";
 const HISTORY_LENGTH: usize = 2000;
 
 /// Annotations of a Deployment that are not copied to its ReplicaSets.
-const OWN_ANNOTATIONS: [&str; 6] =
-    ["kubectl.kubernetes.io/last-applied-configuration", REVISION, HISTORY, DESIRED, MAXIMUM, ROLLBACK_TO];
+const OWN_ANNOTATIONS: [&str; 7] = [
+    "kubectl.kubernetes.io/last-applied-configuration",
+    REVISION,
+    HISTORY,
+    DESIRED,
+    MAXIMUM,
+    ROLLBACK_TO,
+    FIRST_REQUEST,
+];
 const ROLLBACK_TO: &str = "deprecated.deployment.rollback.to";
 
 impl Reconciliation<'_> {

@@ -6,6 +6,7 @@ use k8s_openapi::{
     api::{apps::v1::ReplicaSetSpec, core::v1::Pod},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+use naru_application::first_request::FIRST_REQUEST;
 use naru_model::{
     Object,
     owner::{self, controller_reference},
@@ -14,7 +15,7 @@ use naru_model::{
 };
 use naru_store::{Key, Meta};
 
-use super::{ranking, replicated::Replicated, status};
+use super::{first_request, ranking, replicated::Replicated, status};
 use crate::{
     common::{burst, derived_name, is_deleting, reference},
     framework::{Cache, Change, ClusterView, Event, Member, Plan, Reconciler, Report, Write},
@@ -61,6 +62,7 @@ impl<T: Replicated> Reconciler for Sets<T> {
             manage(set, spec, &active, view, &mut plan);
         }
         status::report(set, spec, &active, &inactive, view, &mut plan);
+        plan.then(first_request::removals(set, &active));
         plan
     }
 
@@ -79,15 +81,17 @@ fn manage<T: Replicated>(
 ) {
     let desired = usize::try_from(spec.replicas.unwrap_or(1)).unwrap_or(0);
     if active.len() < desired {
-        let create = Write::create(new_pod(set, spec)).reported(Report {
+        let (mut pod, mut missing) = (new_pod(set, spec), desired - active.len());
+        if let Some(request) = first_request::pending(set, spec, active, view.cache) {
+            pod.metadata.annotations.get_or_insert_default().insert(FIRST_REQUEST.into(), request);
+            missing = usize::from(active.is_empty());
+        }
+        let create = Write::create(pod).reported(Report {
             about: reference(set),
             success: Some(Event::normal("SuccessfulCreate", "Created pod: {name}")),
             failure: Some(Event::warning("FailedCreate", "Error creating: {error}")),
         });
-        plan.then_slowly(std::iter::repeat_n(
-            create,
-            (desired - active.len()).min(burst(&spec.template, BURST)),
-        ));
+        plan.then_slowly(std::iter::repeat_n(create, missing.min(burst(&spec.template, BURST))));
     } else if active.len() > desired {
         let surplus = active.len() - desired;
         let neighbours = neighbours(set, view.cache);

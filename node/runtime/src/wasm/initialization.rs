@@ -146,7 +146,7 @@ async fn check_logins(container: &RemoteContainer, on_failure: OnFailure) -> Res
 }
 
 /// Waits before the next attempt, and fails if the container exits meanwhile.
-async fn back_off(container: &RemoteContainer, failures: u32) -> Result<(), ExitStatus> {
+pub async fn back_off(container: &RemoteContainer, failures: u32) -> Result<(), ExitStatus> {
     tokio::time::timeout(BACKOFF.after_failures(failures), container.wait()).await.map_or(Ok(()), Err)
 }
 
@@ -159,7 +159,7 @@ pub async fn request_load(container: &RemoteContainer) -> Result<StatusCode, Net
 }
 
 /// Makes `cause` the log's last line, which a failed rollout quotes.
-async fn exit_with_log(container: &RemoteContainer, cause: &str) -> ExitStatus {
+pub async fn exit_with_log(container: &RemoteContainer, cause: &str) -> ExitStatus {
     let status = exit(container, String::new()).await;
     container.log_line(cause);
     status

@@ -8,6 +8,7 @@ mod deleted_files; // Disk space that only descriptors hold.
 mod environment; // The environment, limited to what programs can hold.
 mod file_warnings; // Events for volumes and working directories without effect.
 mod files; // A container's own files on disk.
+mod first_request; // The check of a new version.
 mod image_mounts; // Mounts for an image's links and `VOLUME`s.
 mod initialization; // The steps before a container is ready.
 mod labels; // The labels `dev.naru.*` of an image.
@@ -45,6 +46,7 @@ use backends::BackendMounts;
 use blocking::blocking;
 use code_quota::CodeQuota;
 use files::{ContainerFiles, Root};
+use first_request::FirstRequest;
 use initialization::{Initialization, OnFailure};
 use k8s_cri::v1::{ContainerConfig, PodSandboxConfig};
 use labels::{INITIALIZE, ImageLabels};
@@ -478,6 +480,8 @@ impl Backend for Wasm {
         let serves_http = loaded.is_http();
         // Interpreters try their passwords while they load.
         let checks_logins = !loads_application && loaded.has_logins();
+        let has_handler = serves_http && !loaded.components.is_empty();
+        let first_request = FirstRequest::of(&config.annotations).filter(|_| has_handler);
         let assets = loaded.assets(labels).await.map_err(unusable)?;
         let http_ports = if loaded.is_http() {
             let is_spin =
@@ -568,7 +572,7 @@ impl Backend for Wasm {
         };
         let (workers, engine) = (Arc::clone(&self.workers), self.engine.clone());
         Ok(Box::new(CreatedWasm {
-            placement: Placement { workers, group, engine, idle_timeout, initialization },
+            placement: Placement { workers, group, engine, idle_timeout, initialization, first_request },
             modules,
             local_containers: Arc::clone(&self.local_containers),
             spec,

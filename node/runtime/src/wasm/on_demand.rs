@@ -42,6 +42,7 @@ use tokio::{
 use tokio_util::task::{AbortOnDropHandle, TaskTracker, task_tracker::TaskTrackerToken};
 
 use super::{
+    first_request::FirstRequest,
     initialization::{self, Initialization},
     listeners::Listeners,
     local_containers::LocalContainer,
@@ -77,6 +78,8 @@ pub struct Placement {
     /// The container's idle timeout, or the reason why it never idles.
     pub idle_timeout: Result<Duration, &'static str>,
     pub initialization: Initialization,
+    /// The last step of the initialization.
+    pub first_request: Option<FirstRequest>,
 }
 
 pub struct OnDemandContainer {
@@ -177,11 +180,10 @@ impl OnDemandContainer {
         mut modules: Vec<Arc<Module>>,
         _demands: Vec<FileDemand>,
     ) {
-        let start = Instant::now();
-        if let Err(status) = Box::pin(self.initialize(&container)).await {
-            return self.exit(status);
-        }
-        let is_slow = self.placement.initialization.loads_application && start.elapsed() >= SLOW_LOAD;
+        let is_slow = match Box::pin(self.initialize(&container)).await {
+            Ok(load_time) => self.placement.initialization.loads_application && load_time >= SLOW_LOAD,
+            Err(status) => return self.exit(status),
+        };
         let mut last_request = Instant::now();
         let status = loop {
             if let Some(status) = self.serve(container, is_slow, &mut last_request).await {
@@ -207,23 +209,35 @@ impl OnDemandContainer {
         self.set_phase(Phase::Exited(status));
     }
 
+    /// Returns the time until the application was loaded.
+    ///
     /// # Errors
     /// The status with which the container has exited instead.
-    async fn initialize(&self, container: &RemoteContainer) -> Result<(), ExitStatus> {
-        if !self.placement.initialization.is_needed() {
-            return Ok(());
+    async fn initialize(&self, container: &RemoteContainer) -> Result<Duration, ExitStatus> {
+        if !self.is_initializing() {
+            return Ok(Duration::ZERO);
         }
-        tokio::select! {
+        let steps = async {
+            let start = Instant::now();
+            self.placement.initialization.run(container).await?;
+            let load_time = start.elapsed();
+            if let Some(request) = &self.placement.first_request {
+                request.send(container, &self.outgoing).await?;
+            }
+            Ok::<_, ExitStatus>(load_time)
+        };
+        let load_time = tokio::select! {
             biased;
             _ = self.stopping.wait() => return Err(container.wait().await),
-            outcome = self.placement.initialization.run(container) => outcome?,
-        }
+            outcome = steps => outcome?,
+        };
         let _ = self.initialized.set(());
-        Ok(())
+        Ok(load_time)
     }
 
     pub fn is_initializing(&self) -> bool {
-        self.placement.initialization.is_needed() && !self.initialized.initialized()
+        let Placement { initialization, first_request, .. } = &self.placement;
+        (initialization.is_needed() || first_request.is_some()) && !self.initialized.initialized()
     }
 
     /// Never completes for a container that needs no initialization.

@@ -17,7 +17,7 @@ class Events:
 
 
 def app(environ, start_response):
-    _, route, rest = environ["PATH_INFO"].split("/", 2)
+    route, _, rest = environ["PATH_INFO"][1:].partition("/")
     start_response("200 OK", [])
     if route in ("forward", "impatient"):
         return [urlopen(f"http://{rest}", timeout=2 if route == "impatient" else None).read()]

@@ -168,7 +168,8 @@ impl CounterHistory {
         if values[0] < earlier || values.windows(2).any(|pair| pair[0] == pair[1]) {
             return Err(format!("the counter was at {earlier}, and an increment was lost: {values:?}"));
         }
-        if highest > self.sent {
+        // The first request of its deployment has made one more.
+        if highest > self.sent + 1 {
             return Err(format!("the counter is at {highest} after {} increments", self.sent));
         }
         Ok(())

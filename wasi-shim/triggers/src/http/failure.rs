@@ -1,7 +1,7 @@
 //! Reports a request to which the host responds in place of the guest.
 //!
 //! Invariant: the client gets a fixed text and the request's ID. The reason goes to the container's log and to the request's
-//! record, before the client has the response.
+//! record, before the client has the response. Only the runtime gets the reason, for its first request to a new version.
 
 use std::{
     convert::Infallible,
@@ -17,7 +17,8 @@ use http::{
 };
 use http_body_util::{BodyExt as _, combinators::UnsyncBoxBody};
 use naru_records::{
-    Arrival, Recording, RequestFailure, TraceContext, TraceId, failure_line, failure_response,
+    Arrival, FAILURE_CAUSE, Recording, RequestFailure, SERVICE_FAILED, TraceContext, TraceId, failure_line,
+    failure_response,
 };
 use naru_wasm_engine::{
     CallLoop, GRACE, HttpBody, MemoryShortage, NetworkError, NoInstance, OutOfMemory, RequestEnd,
@@ -157,7 +158,11 @@ impl RequestReport {
     pub fn fail<E: 'static>(&self, error: &RequestError<'_>) -> Response<UnsyncBoxBody<Bytes, E>> {
         let (container, record) = (&self.client.container, self.record.upgrade());
         let id = self.context.map_or_else(TraceId::random, |context| context.trace_id);
+        // The runtime's other requests are POSTs.
+        let is_first_request = self.client.caller.is_delivery() && self.method == Method::GET;
         let log = |reason: &str| {
+            // A failed rollout shows the end of the log, from which a backtrace would push the guest's own message.
+            let reason = if is_first_request { reason.lines().next().unwrap_or_default() } else { reason };
             let line = failure_line(self.method.as_str(), self.uri.path(), reason, id);
             container.context.log_line_for(record.as_ref(), &line);
         };
@@ -167,10 +172,14 @@ impl RequestReport {
             RequestError::Loop(error) => log(&error.to_string()),
             _ => log(failure.as_ref().map_or(text, |failure| &failure.message)),
         }
+        let mut response = failure_response(status, text, id).map(full);
+        if let Some(failure) = failure.as_ref().filter(|_| is_first_request) {
+            response.headers_mut().insert(FAILURE_CAUSE, HeaderValue::from_static(failure.cause));
+            *response.body_mut() = full(failure.message.clone());
+        }
         if let Some((record, failure)) = record.zip(failure) {
             record.fail(failure);
         }
-        let mut response = failure_response(status, text, id).map(full);
         if matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS) {
             response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
         } else if status == StatusCode::UPGRADE_REQUIRED {
@@ -201,7 +210,7 @@ impl RequestError<'_> {
         match *self {
             Self::Refused(status, text) => (status, text),
             Self::NoInstance(_) => OVERLOADED,
-            Self::UnexpectedUpgrade => (StatusCode::BAD_GATEWAY, "the service failed"),
+            Self::UnexpectedUpgrade => (StatusCode::BAD_GATEWAY, SERVICE_FAILED),
             Self::Loop(_) => (StatusCode::LOOP_DETECTED, "the request is part of a loop of calls"),
             Self::Terminated(error) if error.is::<TimedOut>() => {
                 (StatusCode::GATEWAY_TIMEOUT, "the service did not respond in time")
@@ -211,7 +220,7 @@ impl RequestError<'_> {
             {
                 OVERLOADED
             }
-            _ => (StatusCode::INTERNAL_SERVER_ERROR, "the service failed"),
+            _ => (StatusCode::INTERNAL_SERVER_ERROR, SERVICE_FAILED),
         }
     }
 

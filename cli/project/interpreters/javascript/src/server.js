@@ -17,6 +17,8 @@ import { Response, isEncoded } from "./web/response.js";
 
 /** The host requests this path before the container becomes ready, and refuses it to clients. */
 const INITIALIZE_PATH = "/.naru/initialize";
+/** The `User-Agent` of the request with which the host checks a new version. */
+const FIRST_REQUEST_AGENT = "kube-probe/naru-first-request";
 
 let loading;
 let application;
@@ -42,9 +44,23 @@ export async function handle(incoming) {
       // A failure may be temporary, as when a module fetches something while it loads.
       loading = undefined;
     }
+    // By an `error-code`, the host tells an exception from a 500 of the application's own. No client gets its text.
+    if (request?.headers.get("user-agent") === FIRST_REQUEST_AGENT) throw { tag: "internal-error", val: summarize(error) };
     return toOutgoing(new Response("Internal Server Error\n", { status: 500 }), request, lifetime);
   } finally {
     lifetime.finish();
+  }
+}
+
+/**
+ * @param {unknown} thrown
+ * @returns {string}
+ */
+function summarize(thrown) {
+  try {
+    return `${thrown}`.split("\n")[0].toWellFormed();
+  } catch {
+    return "an exception that cannot be printed";
   }
 }
 

@@ -4,6 +4,9 @@ import { routeAssets } from "./assets.js";
 import { serveSelf } from "./fetcher.js";
 import { consume } from "./queue.js";
 
+/** The `User-Agent` of the request with which the host checks a new version. */
+const FIRST_REQUEST_AGENT = "kube-probe/naru-first-request";
+
 /** Has the context of the running handler, if the application imports `waitUntil`. */
 let contexts;
 /** Stands in where `contexts` has none, as in some callbacks of streams. */
@@ -67,7 +70,16 @@ export function createHandler(exported, env, config) {
     return serve(request, { waitUntil });
   });
 
+  let isNew = true;
   return (request, context) => {
+    // Headers are costly to read, and the host's check comes before all other requests.
+    const isFirstRequest = isNew && request.headers.get("user-agent") === FIRST_REQUEST_AGENT;
+    isNew = false;
+    if (isFirstRequest) {
+      // An application that only has queues or schedules is not broken.
+      if (!has("fetch") && config.queues.length + config.schedules.length > 0) return new Response(null, { status: 404 });
+      return reportMissingNames(env, () => serve(request, context));
+    }
     // The host refuses these paths to clients.
     const [, kind, name] = /^\w+:\/\/[^/?]*\/\.naru\/(queues|schedules)\/([^/?]+)$/.exec(request.url) ?? [];
     if (!kind) return serve(request, context);
@@ -81,6 +93,35 @@ export function createHandler(exported, env, config) {
       ? consume(request, target, (batch) => callToEnd("queue", batch))
       : tick(request, target, (controller) => callToEnd("scheduled", controller));
   };
+}
+
+/**
+ * If `run` throws, logs the names that it has looked for in `env` in vain.
+ * @param {object} env
+ * @param {() => Promise<Response>} run
+ * @returns {Promise<Response>}
+ */
+async function reportMissingNames(env, run) {
+  const missing = new Set();
+  const get = (target, name, receiver) => {
+    if (typeof name === "string" && /^[A-Z]/.test(name)) missing.add(name);
+    return Reflect.get(target, name, receiver);
+  };
+  // Only the names that `env` lacks reach its prototype.
+  Reflect.setPrototypeOf(env, new Proxy(Object.prototype, { get }));
+  try {
+    return await run();
+  } catch (error) {
+    for (const name of missing) {
+      console.error(
+        `nothing provides env.${name}: give --env or --secret ${name}=VALUE, or add a binding to the wrangler file, ` +
+          `such as "kv_namespaces": [{ "binding": "${name}" }]`,
+      );
+    }
+    throw error;
+  } finally {
+    Reflect.setPrototypeOf(env, Object.prototype);
+  }
 }
 
 async function tick(request, { name, cron }, handle) {

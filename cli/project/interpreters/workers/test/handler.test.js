@@ -143,3 +143,16 @@ test("no URL leads the binding of the assets to another host", async () => {
   install({ fetchInternal: (url) => new Response(url) });
   await assert.rejects(assets.fetch("x:.example.com/a"), /needs an HTTP URL/);
 });
+
+test("the first request names what env lacks, and passes an application without fetch", async (t) => {
+  const logged = t.mock.method(console, "error", () => {});
+  const check = (application) => {
+    const request = new Request("http://shop/", { headers: { "user-agent": "kube-probe/naru-first-request" } });
+    return createHandler(application, { TITLE: "a" }, CONFIG)(request, { waitUntil() {} });
+  };
+  assert.equal((await check({ queue() {} })).status, 404);
+  assert.equal((await check({ fetch: (_, env) => new Response(env.OPTIONAL) })).status, 200);
+  await assert.rejects(check({ fetch: (_, env) => env.NOTES.get(env.TITLE) }), TypeError);
+  const lines = logged.mock.calls.map((call) => call.arguments[0].split(":")[0]);
+  assert.deepEqual(lines, ["nothing provides env.NOTES"]);
+});

@@ -202,3 +202,24 @@ fn failures_do_not_push_good_versions_out_of_the_history() {
     let numbers: Vec<_> = fixture.status().history.iter().map(|record| record.number).collect();
     assert_eq!(numbers, [3, 4, 5, 6, 7, 8, 15, 16, 17, 18, 19, 20]);
 }
+
+#[test]
+fn a_version_from_before_the_default_seccomp_profile_keeps_its_pods_and_only_a_new_one_gets_it() {
+    let is_confined =
+        |fixture: &Fixture| naru_application::seccomp::has_default(&fixture.stable().spec.template);
+    let mut fixture = Fixture::with(json!({ "image": "v1" }));
+    assert!(is_confined(&fixture));
+    fixture.cluster.report::<naru_application::Application>("default", "web", |application| {
+        application.status.as_mut().unwrap().history[0].default_seccomp = false;
+    });
+    fixture.run();
+    for (spec, expected) in [
+        (json!({ "image": "crashes" }), false),
+        (json!({ "image": "v1", "restartedAt": "noon" }), false),
+        (json!({ "image": "v2" }), true),
+        (json!({ "image": "v1" }), false),
+    ] {
+        fixture.deploy(spec.clone());
+        assert_eq!(is_confined(&fixture), expected, "{spec}");
+    }
+}

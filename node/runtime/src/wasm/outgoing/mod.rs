@@ -98,6 +98,18 @@ impl Outgoing {
         self.send_routed(request, &mut None).await
     }
 
+    /// Sends a probe to one pod of an application's Service. It goes to the pod's own address, where it is not counted.
+    pub(super) async fn send_probe(
+        &self,
+        service: &str,
+        mut request: Request<HttpBody>,
+    ) -> Result<Response<HttpBody>, NetworkError> {
+        let authority = complete_request(&mut request)?;
+        let routed = destination(&self.pod, service, 80, &[]).await?;
+        let to = Destination { service: None, watch: None, wake_up: None, ..routed };
+        self.send_to(to, &authority, None, request, &Delivery::default()).await
+    }
+
     /// Routes `count` imagined requests for a plain `http` URL. Returns their containers, and the Service that they count
     /// for, unless any of them would leave this node's wasi:http containers, or fail. A Service with a canary has none:
     /// so few requests cannot stand for its shares.

@@ -1,0 +1,37 @@
+//! Decides whether a version gets [its first request](naru_application::first_request).
+
+use k8s_openapi::api::core::v1::PodTemplateSpec;
+use naru_application::{VersionRecord, VersionState, claim, first_request, names::Track};
+
+use super::{history::Target, inputs::Inputs};
+
+/// The annotation for the target's Deployment, whose pod template is `template`. `None` if no request is due.
+pub fn annotation(inputs: &Inputs<'_>, target: &Target, template: &PodTemplateSpec) -> Option<String> {
+    let record = &target.record;
+    if !target.is_trial
+        || !first_request::is_wanted(inputs.spec, &record.version, template)
+        || has_been_ready(inputs, record)
+    {
+        return None;
+    }
+    // With files in a claim, the old pod stops before the new one starts.
+    let is_exclusive = template.spec.as_ref().is_some_and(|pod| claim::is_exclusive(&inputs.name, pod));
+    let has_stable = inputs.application.status.as_ref().is_some_and(|status| status.version.is_some());
+    let serving = (has_stable && !is_exclusive).then(|| inputs.name.name_of(Track::Stable));
+    Some(first_request::annotation(inputs.context.host.as_deref()?, serving.as_deref()))
+}
+
+/// Whether a pod of this program with these settings has been ready, as for a promotion, a rollback or a restart.
+fn has_been_ready(inputs: &Inputs<'_>, record: &VersionRecord) -> bool {
+    let version = &record.version;
+    let was_ready =
+        |record: &VersionRecord| matches!(record.state, VersionState::Good | VersionState::Canary);
+    // A restart pulls a tag again, which may mean another program by now.
+    let is_same = |other: &VersionRecord| {
+        other.version == *version || (version.image.contains('@') && version.is_restart_of(&other.version))
+    };
+    let mut history = inputs.application.status.iter().flat_map(|status| &status.history);
+    // Only a ready pod or a release command gives a tag its digest.
+    (record.image_digest.is_some() && version.release.is_empty())
+        || history.any(|other| was_ready(other) && is_same(other))
+}

@@ -1,0 +1,123 @@
+//! The one `GET /` that a new version of an application gets before it serves.
+//!
+//! It fails the container only if the handler throws or traps, and the serving version's does not. Any status of its own
+//! passes, and so does a handler that is slow. As probes, neither request is counted or recorded.
+
+use std::{collections::HashMap, time::Duration};
+
+use http::{Request, Response, StatusCode, header};
+use http_body_util::BodyExt as _;
+use naru_protocol::FIRST_REQUEST;
+use naru_records::{Arrival, FAILURE_CAUSE, SERVICE_FAILED};
+use naru_wasi_shim::{ExitStatus, HttpBody, NetworkError};
+use serde::Deserialize;
+use tokio::time::{sleep, timeout};
+
+use super::{
+    initialization::{back_off, exit_with_log},
+    outgoing::Outgoing,
+    worker::RemoteContainer,
+};
+
+/// The worker takes it for a probe by its prefix. The JavaScript interpreter knows it, too.
+const USER_AGENT: &str = "kube-probe/naru-first-request";
+/// The time in which a handler must begin its response.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The time for the serving version, whose pod may have to wake and load its application.
+const SERVING_TIMEOUT: Duration = Duration::from_secs(20);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The time for which a body is read. It may be a stream without an end.
+const BODY_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_TEXT: usize = 1024;
+/// The response to an exception by the JavaScript interpreters of earlier builds, which are part of their images.
+const INTERPRETER_FAILED: &str = "Internal Server Error\n";
+
+#[derive(Debug, Clone, Deserialize)]
+pub struct FirstRequest {
+    host: String,
+    /// The Service of the version that serves meanwhile.
+    serving: Option<String>,
+}
+
+impl FirstRequest {
+    /// The request that a container's annotations call for.
+    pub fn of(annotations: &HashMap<String, String>) -> Option<Self> {
+        let request: Self = serde_json::from_str(annotations.get(FIRST_REQUEST)?).ok()?;
+        request.request().is_ok().then_some(request)
+    }
+
+    /// # Errors
+    /// The status with which the container has exited instead.
+    pub async fn send(&self, container: &RemoteContainer, outgoing: &Outgoing) -> Result<(), ExitStatus> {
+        let Some(reason) = self.exception(container).await? else { return Ok(()) };
+        if timeout(SERVING_TIMEOUT, self.does_serving_version_fail(outgoing)).await == Ok(true) {
+            container.log_line("GET / fails in the serving version, too, so this one may replace it");
+            return Ok(());
+        }
+        let message = format!(
+            "its first request, GET /, has failed: {reason} (if that is intended, set `first-request = false` in naru.toml)"
+        );
+        Err(exit_with_log(container, &message).await)
+    }
+
+    /// The exception or trap of the container's handler, in one line.
+    async fn exception(&self, container: &RemoteContainer) -> Result<Option<String>, ExitStatus> {
+        let mut failures: u32 = 0;
+        loop {
+            let request = self.request().expect("it was built before");
+            let arrival = Arrival { delivery_timeout: Some(TIMEOUT), ..Arrival::default() };
+            // Without a response, the container is exiting. With 503, the worker has no capacity for an instance.
+            if let Ok(response) = container.handle_request(None, None, arrival, request).await {
+                let (status, is_failure) =
+                    (response.status(), response.headers().contains_key(FAILURE_CAUSE));
+                let text = beginning(response).await;
+                match status {
+                    StatusCode::SERVICE_UNAVAILABLE if is_failure => {}
+                    StatusCode::INTERNAL_SERVER_ERROR if is_failure => {
+                        return Ok(Some(text.lines().next().unwrap_or_default().to_owned()));
+                    }
+                    _ => return Ok(None),
+                }
+            }
+            failures = failures.saturating_add(1);
+            back_off(container, failures).await?;
+        }
+    }
+
+    /// Waits for a response of the serving version, and returns whether its handler has thrown or trapped.
+    async fn does_serving_version_fail(&self, outgoing: &Outgoing) -> bool {
+        let Some(service) = &self.serving else { return false };
+        loop {
+            match outgoing.send_probe(service, self.request().expect("it was built before")).await {
+                Ok(response) => {
+                    let (status, text) = (response.status(), beginning(response).await);
+                    return status == StatusCode::INTERNAL_SERVER_ERROR
+                        && (text.starts_with(SERVICE_FAILED) || text == INTERPRETER_FAILED);
+                }
+                Err(NetworkError::Refused(_)) => sleep(RETRY_DELAY).await,
+                Err(_) => return false,
+            }
+        }
+    }
+
+    fn request(&self) -> http::Result<Request<HttpBody>> {
+        Request::get(format!("http://{}/", self.host))
+            .header(header::HOST, &self.host)
+            .header(header::USER_AGENT, USER_AGENT)
+            .header(header::ACCEPT, "*/*")
+            .body(HttpBody::default())
+    }
+}
+
+/// The first bytes of the body. The rest is read, too, so that its writer gets no error.
+async fn beginning(response: Response<HttpBody>) -> String {
+    let (mut body, mut text) = (response.into_body(), Vec::<u8>::new());
+    let read = async {
+        while let Some(Ok(frame)) = body.frame().await {
+            let data = frame.into_data().unwrap_or_default();
+            text.extend_from_slice(&data[..data.len().min(MAX_TEXT - text.len())]);
+        }
+    };
+    let _ = timeout(BODY_TIMEOUT, read).await;
+    String::from_utf8_lossy(&text).into_owned()
+}

@@ -162,8 +162,9 @@ fn spins_packages_are_fetched_by_wkg_which_is_otherwise_named() {
     shop.install("wkg", &format!(r#"[ "$*" = "{expected}" ] && cp hello.wasm "$8""#));
     shop.naru("deploy --dry-run").ok();
     shop.write("spin.toml", &format!("{SPIN}\n{source}\ndependencies.'shop:tax/rates' = '^2.1'"));
-    let stderr = shop.check_refused("deploy", "*wkg did not fetch shop:tax@2.1.0 *");
-    assert!(stderr.contains("2.1.0 is the lowest") && !stderr.contains("1.2.3 is the lowest"), "{stderr}");
+    shop.check_refused("deploy", "*highest version of shop:tax for \"^2.1\"*");
+    shop.write("spin.toml", &format!("{SPIN}\n{source}\ndependencies.'shop:tax/rates' = '=2.1.0'"));
+    shop.check_refused("deploy", "*wkg did not fetch shop:tax@2.1.0 *");
 }
 
 #[test]

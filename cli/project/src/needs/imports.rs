@@ -28,7 +28,14 @@ pub fn check(merged: &mut Merged, inputs: &Inputs, target: &Target<'_>) -> anyho
     if !names.is_empty() {
         merged.warn(format!("{}: each use throws an error", bindings.describe_missing(&names)));
     }
-    let is_binding = |name: &str| names.contains(&name) || bindings.services.contains_key(name);
+    if let Some(problem) = bindings.describe_keys(|_| true) {
+        merged.warn(format!("{problem}: each has no effect, and `naru deploy` needs it in `{KEY}`"));
+    }
+    let is_binding = |name: &str| {
+        names.contains(&name)
+            || bindings.services.contains_key(name)
+            || bindings.unsupported_keys.contains_key(name)
+    };
     let Some(components) = components(merged, target) else { return Ok(waivers) };
     let mut imports: Vec<Import<'_>> = Vec::new();
     for Missing { importer, imports: names } in components {

@@ -173,7 +173,10 @@ impl Inputs {
             project.check_takes_migrations()?;
         }
         let runtime_config = config_file.as_deref().map(runtime_config::read).transpose()?;
-        let bindings = project.map(|project| project.declared_bindings()).unwrap_or_default();
+        let mut bindings = project.map(|project| project.declared_bindings()).unwrap_or_default();
+        if let Some(own) = &source.own_project {
+            bindings.default_url = own.default_url;
+        }
         runtime_config::check_redis_labels(
             runtime_config.as_deref().unwrap_or_default(),
             &bindings.key_value_labels,

@@ -6,6 +6,7 @@
 
 mod behavior; // Fits exposure and scaling to the program. Pure.
 mod bindings; // Refuses a Worker with a missing binding or secret. Pure.
+mod default_url; // Keeps a Worker private if its wrangler file says so. Pure.
 mod imports; // Refuses missing imports that are not waived. Pure.
 mod inputs; // Reads the flags, and the files that they name.
 mod linux; // Refuses a change of kind, and SQLite without a volume. Pure.
@@ -122,6 +123,7 @@ impl Needs {
         merged.spec.version.image.clone_from(&target.image);
         let waivers = imports::check(&mut merged, inputs, target)?;
         schedules::fit(&mut merged, target)?;
+        default_url::fit(&mut merged, inputs, target)?;
         behavior::fit(&mut merged, target)?;
         nearby_project::check_exposure(&merged, inputs, target)?;
         ensure!(

@@ -16,7 +16,7 @@ use super::{
 use crate::{
     program::service_name,
     project::{
-        Project,
+        DefaultUrl, Project,
         file::{FILE_NAME, ProjectFile},
     },
 };
@@ -26,6 +26,7 @@ pub(super) struct NearbyProject {
     pub dir: PathBuf,
     pub name: String,
     pub settings: Settings,
+    pub default_url: DefaultUrl,
     has_assets: bool,
     /// The environment of the deployment, if the project does not declare it.
     unknown_environment: Option<String>,
@@ -39,11 +40,13 @@ impl NearbyProject {
             dir: dir.clone(),
             name,
             settings: settings(file),
+            default_url: DefaultUrl::Allowed,
             has_assets: file.assets.is_some(),
             unknown_environment: None,
         };
         if let Ok(Some(project)) = Project::detect_for(&dir, environment) {
-            return Ok(project.file().map(|file| new(project.name(), file)));
+            let default_url = project.declared_bindings().default_url;
+            return Ok(project.file().map(|file| Self { default_url, ..new(project.name(), file) }));
         }
         let Some(file) = ProjectFile::read(&dir, environment)? else { return Ok(None) };
         let detected_name = || Some(Project::detect(&dir).ok()??.name());
@@ -70,7 +73,10 @@ impl NearbyProject {
     }
 
     pub fn is_public(&self) -> bool {
-        self.settings.get("expose").is_none_or(|expose| *expose == json!(Exposure::Public))
+        match self.settings.get("expose") {
+            Some(expose) => *expose == json!(Exposure::Public),
+            None => self.default_url != DefaultUrl::Forbidden || self.settings.contains_key("hosts"),
+        }
     }
 }
 

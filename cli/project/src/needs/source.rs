@@ -7,11 +7,12 @@ use std::{
 
 use anyhow::Context as _;
 use futures::future::LocalBoxFuture;
+use naru_model::image_name::ImageName;
 
 use super::nearby_project::NearbyProject;
 use crate::{
     flags::ProgramArgs,
-    program::{Program, ServerParts, service_name},
+    program::{Program, ServerParts, check_default_name, service_name},
     project::{Built, NeedsLinux, Project, file::FILE_NAME},
     watch::Watched,
 };
@@ -61,16 +62,26 @@ impl Source {
 
     /// Gives an image or a file the settings of the project beside it or in `current_dir`, if it is deployed as that
     /// project's application. `name` is the application's, if the user has given one.
+    ///
+    /// # Errors
+    /// Also if there is no `name`, and the default could be another application's.
     pub fn with_nearby_project(mut self, current_dir: &Path, name: Option<&str>) -> anyhow::Result<Self> {
-        if self.project.is_some() {
+        if let Some(project) = &self.project {
+            if name.is_none() {
+                project.check_name()?;
+            }
             return Ok(self);
         }
         let file = Some(Path::new(&self.text)).filter(|path| path.is_file());
-        let default_name = match (file, Program::of_image(&self.text)) {
-            (Some(file), _) => service_name(&file.file_stem().unwrap_or_default().to_string_lossy()),
-            (None, Ok(image)) => image.name(),
+        let own_name = match (file, ImageName::parse(&self.text)) {
+            (Some(file), _) => file.file_stem().unwrap_or_default().to_string_lossy().into_owned(),
+            (None, Ok(image)) => image.base_name().to_owned(),
             (None, Err(_)) => return Ok(self), // Loading it says why.
         };
+        if name.is_none() {
+            check_default_name(&own_name)?;
+        }
+        let default_name = service_name(&own_name);
         for dir in file.and_then(Path::parent).into_iter().chain([current_dir]) {
             let Some(project) = NearbyProject::find(dir, self.environment.as_deref())? else { continue };
             if project.name == name.unwrap_or(&default_name) {

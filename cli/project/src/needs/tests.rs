@@ -704,3 +704,52 @@ fn a_server_with_sqlite_needs_a_volume_and_its_ports_must_agree() {
     web.check_note("the database must be in /data");
     web.check_refused(None, "--port 3000 --env PORT=5000", "PORT names another");
 }
+
+#[test]
+fn a_worker_without_workers_dev_gets_no_url_that_the_user_has_not_chosen() {
+    let mut web = Fixture::new(wasm(Trigger::Http, false, false));
+    let mut exposure = |wrangler: &str, flags: &str| {
+        web.write("wrangler.toml", &format!("main = 'a.js'\n{wrangler}"));
+        web.deploy(None, flags).map(|spec| spec["expose"].as_str().unwrap_or("Public").to_owned())
+    };
+    let (private, routed) = ("workers_dev = false", "workers_dev = false\nroute = 'a.test/*'");
+    assert_eq!(exposure("", "").unwrap(), "Public");
+    assert_eq!(exposure(private, "").unwrap(), "Private");
+    assert_eq!(exposure("", "").unwrap(), "Public");
+    assert!(exposure(routed, "").unwrap_err().contains("`workers_dev = false`"));
+    assert_eq!(exposure(routed, "--host a.test").unwrap(), "Public");
+    assert_eq!(exposure(private, "--unset hosts").unwrap(), "Private");
+    assert_eq!(exposure(private, "--expose public").unwrap(), "Public");
+    assert_eq!(exposure(private, "").unwrap(), "Public");
+
+    let mut web = Fixture::new(wasm(Trigger::Http, false, false));
+    web.write("wrangler.toml", "name = 'web'\nmain = 'a.js'\nworkers_dev = false");
+    assert_eq!(web.deploy_source("web:r1", None, "").unwrap()["expose"], "Private");
+}
+
+#[test]
+fn a_deployment_takes_no_shortened_name() {
+    let web = service();
+    web.write("package.json", r#"{"name": "2026-report", "scripts": {"build": "true"}}"#);
+    web.write("3d.wasm", "");
+    for text in ["@", "@/3d.wasm", "example.com/2048:v1"] {
+        let text = text.replace('@', web.dir.path().to_str().unwrap());
+        let open = |name| Source::open(&text).unwrap().with_nearby_project(web.dir.path(), name);
+        assert!(open(None).err().unwrap().to_string().contains("--name"), "{text}");
+        open(Some("web")).unwrap();
+    }
+}
+
+#[test]
+fn an_unknown_key_of_a_foreign_manifest_needs_a_waiver() {
+    for (file, text, key) in [
+        ("wrangler.toml", "main = 'a.js'\nfirewall = true", "firewall"),
+        ("spin.toml", "application.firewall = true", "application.firewall"),
+    ] {
+        let mut web = Fixture::new(wasm(Trigger::Http, false, false));
+        web.write(file, text);
+        web.check_refused(None, "", &format!("does not support `{key}` of {file}"));
+        web.deploy(Some(&format!("allow-missing = ['{key}']")), "").unwrap();
+        assert!(web.notes.contains("has no effect") && !web.notes.contains("matches no"), "{}", web.notes);
+    }
+}

@@ -78,8 +78,9 @@ pub struct ProjectFile {
     /// A file with Spin's runtime configuration, which names backends such as Redis and S3. It is kept with the application's
     /// secrets. Flag: `--runtime-config`.
     pub runtime_config: Option<String>,
-    /// Imports and bindings that Naru does not provide, and that the program can do without, such as `acme:mail/send` or `AI`.
-    /// A call of one fails. Any other that is missing stops a deployment. Flag: `--allow-missing`.
+    /// Imports, bindings and keys of other hosts' manifests that Naru does not provide, and that the program can do without,
+    /// such as `acme:mail/send`, `AI` or `routes`. A call of one fails. Any other that is missing stops a deployment.
+    /// Flag: `--allow-missing`.
     pub allow_missing: Option<Vec<String>>,
     /// Environment variables, which are also the configuration of components and the variables of Spin. Flags: `--env`,
     /// `--env-file`.

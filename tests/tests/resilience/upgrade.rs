@@ -1,7 +1,8 @@
-//! Upgrades from earlier builds with the same formats: their data directories, and a running cluster of three hosts.
+//! Upgrades from earlier releases: their data directories and snapshots, and a running cluster of three hosts.
 
 use std::{
-    io::Write as _,
+    fs::File,
+    io::{Read, Write as _},
     net::{Ipv4Addr, TcpStream},
     path::{Path, PathBuf},
     sync::{
@@ -22,30 +23,70 @@ use naru_tests::{
 
 const GATEWAY_PORT: u16 = 8800;
 
-/// `tests/upgrade/make-data-dir.sh` has made the files.
 #[tokio::test]
-async fn data_directories_of_earlier_builds_are_opened() {
+async fn data_directories_of_earlier_releases_are_opened() {
     linux::leave_network(); // Their addresses and ports are fixed.
-    let files = std::fs::read_dir(checkout("tests/upgrade")).unwrap().map(|entry| entry.unwrap().path());
-    let archives: Vec<_> = files.filter(|file| file.to_string_lossy().ends_with(".tar.gz")).collect();
-    assert!(!archives.is_empty(), "there is no data directory");
-    for archive in archives {
-        println!("{}", archive.display());
+    for release in releases() {
         let mut cluster = Cluster::prepare(Options::default());
-        let content = flate2::read::GzDecoder::new(std::fs::File::open(archive).unwrap());
-        tar::Archive::new(content).unpack(cluster.data_dir()).unwrap();
+        tar::Archive::new(unzip(&release.join("data-dir.tar.gz"))).unpack(cluster.data_dir()).unwrap();
         cluster.up();
-        let kubectl = cluster.kubectl();
-        assert_eq!(kubectl.field("configmap/settings", ".data.colour"), "amber");
-        assert_eq!(kubectl.field("secret/password", ".data.password"), "YmlyY2g=");
-        assert_eq!(kubectl.field("coupon/spring", ".spec.percent"), "10");
-        assert_eq!(cluster.naru(&["kv", "--store=default", "get", "tree"]).ok(), "cedar");
-        eventually("the application responds", async || get_hello(Ipv4Addr::LOCALHOST)).await;
-        // The command must understand the objects that its earlier version has made.
-        let hello = sample("hello").display().to_string();
-        cluster.naru(&["deploy", &hello, "--name", "hello", "--env", "VERSION=2"]).ok();
-        get_hello(Ipv4Addr::LOCALHOST).unwrap();
+        check_stored(&cluster, &release, "elm\noak\n").await;
     }
+}
+
+#[tokio::test]
+async fn snapshots_of_earlier_releases_are_restored() {
+    linux::leave_network();
+    for release in releases() {
+        let mut cluster = Cluster::prepare(Options::default());
+        let [file, dir] =
+            [cluster.temp_dir().join("snapshot"), cluster.data_dir()].map(|path| path.display().to_string());
+        std::io::copy(&mut unzip(&release.join("snapshot.gz")), &mut File::create(&file).unwrap()).unwrap();
+        cluster.naru(&["snapshot", "restore", &file, "--data-dir", &dir]).ok();
+        cluster.up();
+        check_stored(&cluster, &release, "elm\n").await;
+    }
+}
+
+/// The directories that `tests/upgrade/make-data-dir.sh` has made.
+fn releases() -> Vec<PathBuf> {
+    let files = std::fs::read_dir(checkout("tests/upgrade")).unwrap().map(|entry| entry.unwrap().path());
+    let dirs: Vec<_> = files.filter(|file| file.is_dir()).collect();
+    assert!(dirs.len() >= 2, "a release is missing from {dirs:?}");
+    dirs
+}
+
+fn unzip(file: &Path) -> impl Read {
+    println!("{}", file.display());
+    flate2::read::GzDecoder::new(File::open(file).unwrap())
+}
+
+/// Checks all that the script has stored. `trees` are the rows of its table.
+async fn check_stored(cluster: &Cluster, release: &Path, trees: &str) {
+    let kubectl = cluster.kubectl();
+    assert_eq!(kubectl.field("configmap/settings", ".data.colour"), "amber");
+    assert_eq!(kubectl.field("secret/password", ".data.password"), "YmlyY2g=");
+    assert_eq!(kubectl.field("coupon/spring", ".spec.percent"), "10");
+    assert_eq!(cluster.naru(&["kv", "--store=default", "get", "tree"]).ok(), "cedar");
+    let sql = |statement| cluster.naru(&["db", "sql", "--app", "expenses", statement]).ok();
+    assert_eq!(sql("SELECT name FROM trees"), trees);
+    sql("INSERT INTO trees VALUES ('yew')");
+    // The status counts the rows again after a new message.
+    cluster.naru(&["queue", "send", "mail", "pine"]).ok();
+    kubectl.eventually_is("queue/mail", ".status.backlog", "2").await;
+    if release.ends_with("f155fefc") {
+        let mount = ".spec.podTemplatePatch.spec.containers[0].volumeMounts[0].mountPath";
+        kubectl.eventually_is("application/ledger", mount, "/.naru/sqlite").await;
+    }
+
+    let download = || get(Ipv4Addr::LOCALHOST, "expenses.localhost", "/api/statements/large.csv");
+    let blob = eventually("the application responds", async || download()).await;
+    // The body may come in chunks, whose lengths have no such letter.
+    assert_eq!(blob.split_once("\r\n\r\n").unwrap().1.matches('x').count(), 900_000);
+    // The command must understand the objects that its earlier version has made.
+    let expenses = sample("expenses").display().to_string();
+    cluster.naru(&["deploy", &expenses, "--app", "expenses", "--env", "VERSION=2"]).ok();
+    download().unwrap();
 }
 
 /// Upgrades the servers first, and drains each node: docs/reference/operations.md has both under "Upgrade".
@@ -114,19 +155,23 @@ async fn start_cluster(hosts: &mut [Host; 3], binary: &Path) -> Kubectl {
     kubectl
 }
 
-/// Requests the application `hello` from a host's gateway, on a new connection.
 fn get_hello(host: Ipv4Addr) -> Result<(), String> {
-    // Names under `.localhost` are not served to other hosts.
-    let name = if host.is_loopback() { "hello.localhost" } else { "hello.test" };
+    let response = get(host, "hello.test", "/")?;
+    if response.contains("Hello") { Ok(()) } else { Err(response) }
+}
+
+/// Requests a page from a host's gateway, on a new connection. Returns the response if its status is 200.
+fn get(host: Ipv4Addr, name: &str, path: &str) -> Result<String, String> {
     let exchange = || -> std::io::Result<String> {
         let mut stream = TcpStream::connect_timeout(&(host, GATEWAY_PORT).into(), REQUEST_TIMEOUT)?;
         stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
-        stream
-            .write_all(format!("GET / HTTP/1.1\r\nHost: {name}\r\nConnection: close\r\n\r\n").as_bytes())?;
+        stream.write_all(
+            format!("GET {path} HTTP/1.1\r\nHost: {name}\r\nConnection: close\r\n\r\n").as_bytes(),
+        )?;
         std::io::read_to_string(stream)
     };
     let response = exchange().map_err(|error| error.to_string())?;
-    if response.starts_with("HTTP/1.1 200 ") && response.contains("Hello") { Ok(()) } else { Err(response) }
+    if response.starts_with("HTTP/1.1 200 ") { Ok(response) } else { Err(response) }
 }
 
 /// Sends requests to one host's gateway, from a thread, since the test's own steps block.

@@ -9,13 +9,14 @@ use naru_application::{Application, KUBECTL_RESTARTED_AT, is_failure};
 use naru_health::waiting_reason;
 use naru_model::{
     Object as _,
-    pod::{is_ready, phase},
+    pod::{is_ready, is_unreachable, phase},
 };
 use serde_json::json;
 use tokio::time::Instant;
 
 use super::{
     api::ApplicationApi,
+    cut_off,
     diagnostics::Reporter,
     progress::{self, Goal},
     rollout, unkept_files,
@@ -33,6 +34,7 @@ pub async fn stop(StopArgs { loss, lifecycle: args }: StopArgs) -> anyhow::Resul
     let live = rollout::watch(&api, rollout::settled(&api, &goal(&written), args.wait.timeout)).await?;
     ensure!(live.spec.stopped, "somebody else has started {name} meanwhile");
     rollout::check(&api, &live).await?;
+    rollout::watch(&api, cut_off::check(&api)).await?;
     output::say(format_args!("stopped {name}"))
 }
 
@@ -110,7 +112,12 @@ async fn replaced(
                 let reason = unfinished.iter().find_map(|deployment| waiting_reason(deployment, &starting));
                 output::printable(reason.as_deref().unwrap_or("its new pods are starting"), &[])
             }
-            Some(pod) => format!("the old pod {} has not exited", pod.name()),
+            Some(pod) => {
+                if exiting.iter().all(is_unreachable) {
+                    cut_off::check(api).await?;
+                }
+                format!("the old pod {} has not exited", pod.name())
+            }
             None => return Ok(!new.is_empty()),
         };
         ensure!(

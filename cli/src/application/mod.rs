@@ -8,6 +8,7 @@
 //! (`program`).
 
 mod api; // Reads and writes the objects of one application.
+mod cut_off; // Old pods on hosts that do not respond.
 mod data; // An application's data in the data store.
 mod data_users; // Other workloads that use an application's data.
 mod delete;

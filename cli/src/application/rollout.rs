@@ -12,14 +12,12 @@ use naru_application::{
     names::Track,
     task,
 };
-use naru_model::{
-    Object as _,
-    pod::{is_unreachable, node_name},
-};
+use naru_model::{Object as _, pod::is_unreachable};
 use tokio::time::Instant;
 
 use super::{
     api::{self, ApplicationApi},
+    cut_off,
     diagnostics::{self, Reporter},
     progress::{self, Goal, Progress},
     retry::{BACKOFF, is_transient},
@@ -68,21 +66,18 @@ pub async fn finish_within(
             name.arguments()
         );
         let is_public = live.spec.expose.unwrap_or_default() == Exposure::Public;
-        let mut exceptions = if is_public {
+        let exceptions = if is_public {
             gateway::confirm_route(&api.client, &name.namespace, &name.name).await?
         } else {
             gateway::RouteExceptions::default()
         };
         drain(api, goal, timeout).await?;
-        if !is_public {
-            exceptions.unreachable_nodes = unreachable_with_old_pods(api).await.unwrap_or_default();
-        }
         let live = with_certificate(api, live).await;
         eprintln!("naru: {}", outcome(api, &live));
         if !exceptions.unreachable_nodes.is_empty() {
             eprintln!(
-                "naru: warning: no confirmation from {}: a node that is cut off from the cluster serves {} as before, until it \
-                 reconnects or its host is turned off",
+                "naru: warning: no confirmation from {}: a node that is cut off from the cluster keeps its route to {}, until it \
+                 reconnects",
                 output::printable(&exceptions.unreachable_nodes.join(", "), &[]),
                 name.name
             );
@@ -200,33 +195,17 @@ pub async fn observed(api: &ApplicationApi, mut live: Application) -> anyhow::Re
     Ok(live)
 }
 
-/// A host that is only cut off from the control plane goes on serving, so a command that sets secrets has not succeeded.
-fn report_unreachable(pod: &Pod, goal: &Goal<'_>) -> anyhow::Result<()> {
-    let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or_default();
-    let problem = format!(
-        "the node {node} is unreachable, and may still run the pod {} with the old secrets: reconnect its host, or turn it \
-         off and run `kubectl delete node {node}`",
-        pod.name()
-    );
-    if goal.secrets_version.is_some() {
-        bail!(problem);
-    }
-    eprintln!("naru: warning: {problem}");
-    Ok(())
-}
-
 /// Gives the pods that a rollout has replaced a moment to exit, so that the user's next request gets to a new one.
 ///
 /// Pods with old secrets must exit: until then, an open connection or a node that lags can bring them requests.
+///
+/// # Errors
+/// Also if an old pod is on a node that does not respond.
 pub async fn drain(api: &ApplicationApi, goal: &Goal<'_>, timeout: Option<Duration>) -> anyhow::Result<()> {
     let (started, timeout) = (Instant::now(), timeout.unwrap_or_else(|| default_timeout(goal.written)));
     let mut is_announced = false;
     loop {
-        let mut exiting = match api.list::<Pod>().await {
-            Ok(pods) => pods,
-            Err(_) if goal.secrets_version.is_none() => return Ok(()),
-            Err(error) => return Err(error),
-        };
+        let mut exiting = api.list::<Pod>().await?;
         exiting.retain(|pod| pod.metadata.deletion_timestamp.is_some());
         if exiting.is_empty() {
             return Ok(());
@@ -235,7 +214,7 @@ pub async fn drain(api: &ApplicationApi, goal: &Goal<'_>, timeout: Option<Durati
             let deployments = api.list::<Deployment>().await?;
             exiting.retain(|pod| progress::runs_with_old_secrets(pod, &deployments));
             let Some(pod) = exiting.iter().find(|pod| !is_unreachable(pod)).map(Pod::name) else {
-                return exiting.first().map_or(Ok(()), |pod| report_unreachable(pod, goal));
+                return cut_off::check(api).await;
             };
             if started.elapsed() > timeout {
                 bail!("the pod {pod} still runs with the old secrets after {timeout:?}; {}", carries_on(api));
@@ -246,18 +225,6 @@ pub async fn drain(api: &ApplicationApi, goal: &Goal<'_>, timeout: Option<Durati
         }
         poll_delay(started).await;
     }
-}
-
-/// The nodes that do not respond, and have a pod of the application that should exit.
-async fn unreachable_with_old_pods(api: &ApplicationApi) -> anyhow::Result<Vec<String>> {
-    let mut pods = api.list::<Pod>().await?;
-    pods.retain(|pod| pod.metadata.deletion_timestamp.is_some());
-    if pods.is_empty() {
-        return Ok(Vec::new());
-    }
-    let mut nodes = api::workloads(&api.client, Some(&api.application.namespace)).await?.unreachable_nodes;
-    nodes.retain(|node| pods.iter().any(|pod| node_name(pod) == Some(node.as_str())));
-    Ok(nodes)
 }
 
 /// Sleeps between two polls. The delay is short next to the time that the user has waited already.
@@ -317,21 +284,4 @@ fn outcome(api: &ApplicationApi, live: &Application) -> String {
 
 pub fn carries_on(api: &ApplicationApi) -> String {
     format!("the cluster carries on: see `naru status {}`", api.application.arguments())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn old_secrets_on_an_unreachable_node_fail_only_a_command_that_sets_secrets() {
-        let written = Application::new("shop", "web", naru_application::ApplicationSpec::default());
-        let report = |secrets_version| {
-            report_unreachable(
-                &Pod::default(),
-                &Goal { written: &written, secrets_version, is_version_fixed: false },
-            )
-        };
-        assert!(report(Some("20")).is_err() && report(None).is_ok());
-    }
 }

@@ -5,11 +5,12 @@ use std::{
     io::{ErrorKind, Write as _},
 };
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use futures::AsyncBufReadExt as _;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use kube::{Api, api::LogParams};
+use naru_streaming::command_log::RELIABLE_BYTES;
 
 /// Strips the timestamps from the lines of a log. After a reconnect, skips the text that was already received.
 pub struct LogText {
@@ -19,6 +20,7 @@ pub struct LogText {
     position: Position,
     /// The position that earlier connections reached, until the current one has caught up.
     known: Option<Position>,
+    /// The approximate size of the printed lines, with their timestamps.
     received_bytes: usize,
 }
 
@@ -70,9 +72,15 @@ impl LogText {
         Ok(StreamEnd::Broken)
     }
 
-    /// The approximate size of the printed lines, with their timestamps.
-    pub fn received_bytes(&self) -> usize {
-        self.received_bytes
+    /// Fails if the log of a command that has succeeded was so long that its node may have rotated a part away.
+    pub fn check_complete(&self) -> anyhow::Result<()> {
+        ensure!(
+            self.received_bytes as u64 <= RELIABLE_BYTES,
+            "the command has succeeded, but parts of its output may be missing, since its log has more than {} MiB: let it \
+             write to a volume or a server instead",
+            RELIABLE_BYTES >> 20
+        );
+        Ok(())
     }
 
     /// Prepares for a reconnect. Returns the timestamp from which to request the log.

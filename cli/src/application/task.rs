@@ -2,7 +2,7 @@
 //!
 //! The Job needs no client: it has a deadline, and is deleted some time after it has finished.
 
-use std::{convert::Infallible, process::ExitCode, time::Duration};
+use std::{cell::Cell, convert::Infallible, process::ExitCode, time::Duration};
 
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::{
@@ -37,14 +37,14 @@ const BLOCKED_TIMEOUT: Duration = Duration::from_secs(20);
 const STOP_TIMEOUT: Duration = Duration::from_mins(1);
 /// The time between two polls of a command that runs.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// A node may have rotated a log of which this many bytes were received.
-const RELIABLE_LOG_BYTES: usize = 7 << 20;
 
 /// The Job of this command.
 struct TaskJob<'a> {
     api: &'a ApplicationApi,
     name: &'a str,
     has_stdin: bool,
+    /// Whether the command's input has ended before ours did.
+    has_lost_input: Cell<bool>,
 }
 
 /// Returns the command's exit code.
@@ -58,7 +58,7 @@ pub async fn task(args: TaskArgs) -> anyhow::Result<ExitCode> {
     let purpose = Purpose::Requested { id: &id[..10], has_stdin };
     let task = Task { command: &args.command, timeout: args.timeout, purpose };
     let manifest = manifest(&api, &application, record, task).await?;
-    let job = TaskJob { api: &api, name: manifest.name(), has_stdin };
+    let job = TaskJob { api: &api, name: manifest.name(), has_stdin, has_lost_input: Cell::new(false) };
 
     let interrupt = signals::shutdown_token()?;
     match api.create(&manifest).await {
@@ -67,7 +67,8 @@ pub async fn task(args: TaskArgs) -> anyhow::Result<ExitCode> {
         Err(error) if status_code(&error) != Some(409) => return Err(error),
         _ => eprintln!("naru: running the Job {} with version {}", job.name, record.number),
     }
-    let Some(outcome) = interrupt.run_until_cancelled(job.attend()).await else {
+    let mut text = LogText::new();
+    let Some(outcome) = interrupt.run_until_cancelled(job.attend(&mut text)).await else {
         eprintln!("naru: stopping the task");
         job.stop().await.map_err(|error| job.unknown_outcome(&error))?;
         bail!("interrupted; the task was stopped, and may have done some of its work");
@@ -77,7 +78,12 @@ pub async fn task(args: TaskArgs) -> anyhow::Result<ExitCode> {
         eprintln!("naru: warning: {}", output::sentence(&error));
     }
     match outcome {
-        Ok(()) => Ok(ExitCode::SUCCESS),
+        Ok(()) if job.has_lost_input.get() => {
+            bail!(
+                "the task has exited with code 0, but may have got only a part of its input: check its result"
+            )
+        }
+        Ok(()) => text.check_complete().map(|()| ExitCode::SUCCESS),
         Err(TaskFailure::Exited { code, is_killed, detail }) => {
             // The terminal has its last line already.
             let failure = TaskFailure::Exited { code, is_killed, detail: detail.filter(|_| is_killed) };
@@ -113,7 +119,7 @@ impl TaskJob<'_> {
     ///
     /// # Errors
     /// The outer error says why the outcome, or the end of the output, is unknown.
-    async fn attend(&self) -> anyhow::Result<Result<(), TaskFailure>> {
+    async fn attend(&self, text: &mut LogText) -> anyhow::Result<Result<(), TaskFailure>> {
         let pod = match self.started().await? {
             (TaskState::Failed(failure @ TaskFailure::NotStarted(_)), _)
             | (TaskState::Failed(failure), None) => {
@@ -122,7 +128,7 @@ impl TaskJob<'_> {
             (_, pod) => pod.context("its pod is gone")?,
         };
         tokio::select! {
-            outcome = self.print_output(pod.name()) => outcome,
+            outcome = self.print_output(pod.name(), text) => outcome,
             failure = self.interruption() => failure.map(Err),
             never = self.send_input(pod.name()), if self.has_stdin => match never {},
         }
@@ -145,18 +151,20 @@ impl TaskJob<'_> {
         }
     }
 
-    async fn print_output(&self, pod: &str) -> anyhow::Result<Result<(), TaskFailure>> {
+    async fn print_output(&self, pod: &str, text: &mut LogText) -> anyhow::Result<Result<(), TaskFailure>> {
         let (pods, started) = (self.api.namespaced::<Pod>(), Instant::now());
-        let (mut text, mut is_closed) = (LogText::new(), false);
-        let outcome = loop {
+        let mut is_closed = false;
+        loop {
             // The log also ends when the connection breaks. So the last read begins after the exit.
             let (state, _) = self.read().await?;
             let end =
                 if is_closed { Ok(StreamEnd::OutputClosed) } else { text.print(&pods, pod, CONTAINER).await };
             is_closed = matches!(end, Ok(StreamEnd::OutputClosed));
             match (state, end) {
-                (TaskState::Failed(failure), _) => break Err(failure),
-                (TaskState::Succeeded, Ok(StreamEnd::Complete | StreamEnd::OutputClosed)) => break Ok(()),
+                (TaskState::Failed(failure), _) => return Ok(Err(failure)),
+                (TaskState::Succeeded, Ok(StreamEnd::Complete | StreamEnd::OutputClosed)) => {
+                    return Ok(Ok(()));
+                }
                 (TaskState::Succeeded, Ok(StreamEnd::NotFound)) => {
                     bail!("it has succeeded, but its log is gone")
                 }
@@ -166,14 +174,7 @@ impl TaskJob<'_> {
                 (_, Err(error)) if !is_transient(&error) => return Err(error),
                 _ => poll_delay(started).await,
             }
-        };
-        if text.received_bytes() > RELIABLE_LOG_BYTES {
-            eprintln!(
-                "naru: warning: nodes rotate logs of this size, so parts of the output may be missing: let the \
-                 command write to a volume or a server instead"
-            );
         }
-        Ok(outcome)
     }
 
     /// Returns when the pod is lost or deleted. The log of a node that does not respond never ends.
@@ -189,11 +190,13 @@ impl TaskJob<'_> {
         }
     }
 
-    /// A failure is only a warning, because most commands read no input.
+    /// A failure to connect is only a warning: most commands read no input, and the others wait until their deadline.
     async fn send_input(&self, pod: &str) -> Infallible {
         if let Err(error) = stdin::forward(&self.api.namespaced(), pod).await {
+            // The connection also breaks when the command exits.
             tokio::time::sleep(POLL_INTERVAL).await;
             if matches!(self.read().await, Ok((TaskState::Running, _))) {
+                self.has_lost_input.set(!error.is::<kube::Error>());
                 eprintln!("naru: warning: the task gets no more input: {}", output::sentence(&error));
             }
         }

@@ -125,6 +125,9 @@ impl ProgramPod {
             }
             // The log also ends when the connection breaks. So it is read once more after the program has exited.
             end = match end {
+                Some(end @ LogEnd::Exited(Exit { code: 0, .. })) => {
+                    return text.check_complete().map(|()| end);
+                }
                 Some(end) => return Ok(end),
                 None => match self.end().await {
                     Some(LogEnd::Deleted) => return Ok(LogEnd::Deleted),

@@ -138,6 +138,9 @@ pub(super) trait CreatedContainer: Send {
     fn ports(&self) -> &[u16] {
         &[]
     }
+
+    /// Sets the size in bytes at which its log is rotated, if the backend does that itself.
+    fn set_max_log_file(&self, _bytes: u64) {}
 }
 
 /// A container that was started. It may have exited since.

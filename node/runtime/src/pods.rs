@@ -25,6 +25,7 @@ use naru_model::{
 use naru_network::{Network, PolicyError};
 use naru_oci_fallback::{Image, ImageKind, ImageStore};
 use naru_records::Timestamp;
+use naru_streaming::command_log;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpSocket;
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
@@ -658,6 +659,14 @@ impl Pods {
         let request = CreateRequest { id, image: &image, config: &config, sandbox, log_path: log };
         let created = self.resize_pod(sandbox, pod_limits, backend.create(request)).await?;
         self.avoid_taken_ports(sandbox, created.ports()).await?;
+        if sandbox
+            .config
+            .labels
+            .get(command_log::LABEL)
+            .is_some_and(|manager| command_log::applies_to(manager))
+        {
+            created.set_max_log_file(command_log::MAX_FILE_BYTES);
+        }
         let requested = config.image.as_ref().map_or("", |spec| spec.user_specified_image.as_str());
         let image_ref = messages::image_ref(&image, requested);
         Ok(Container::new(NewContainer {

@@ -14,6 +14,7 @@ use naru_protocol::dataplane::{
     ExecStart, Exited, StreamRequest, StreamResponse, stream_request::Request, stream_response::Response,
 };
 use naru_shares::{Pool, Share};
+use naru_streaming::FIND_UNKEPT_FILES;
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -22,6 +23,7 @@ use super::{
     container::Container,
     error::PodError,
     pods::Pods,
+    unkept_files,
 };
 
 /// The maximum number of bytes kept per stream when a program's whole output is requested.
@@ -74,6 +76,10 @@ impl Pods {
         let (session, detached) = match first {
             Some(Request::Exec(ExecStart { container_id, command, stdin, terminal, kill_on_disconnect })) => {
                 let (container, running) = self.running(&container_id)?;
+                if command == [FIND_UNKEPT_FILES] {
+                    self.tasks.spawn(serve(report_unkept_files(&container).await, requests, sender, None));
+                    return Ok(receiver);
+                }
                 let request = ExecRequest { command, stdin, terminal: None };
                 if terminal {
                     // The client can send the size only after it has the response.
@@ -99,6 +105,15 @@ impl Pods {
         self.tasks.spawn(serve(session, requests, sender, detached));
         Ok(receiver)
     }
+}
+
+/// The session of [`FIND_UNKEPT_FILES`]. An idle container stays unloaded.
+async fn report_unkept_files(container: &Container) -> Session {
+    let found = unkept_files::find(container).await;
+    let report =
+        found.map(|(reason, message)| Output::Stdout(format!("{reason} {message}").into_bytes().into()));
+    let output = stream::iter(report.into_iter().chain([Output::Exited(0)]).map(Ok));
+    Session { input: None, output: output.boxed(), resize: None }
 }
 
 /// Starts a program once the size of its terminal is known, since many programs read the size only at their start.

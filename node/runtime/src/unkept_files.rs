@@ -1,7 +1,7 @@
 //! Warns of files that an application's container writes outside its volumes, and so loses with its pod.
 //!
 //! Only its author knows which files matter. The usual places of temporary files, caches, logs and generated settings do not count.
-//! An SQLite database counts in more places, and has its own event, for which commands that replace pods require a confirmation.
+//! An SQLite database counts in more places, and has its own event. Commands that replace pods request a search of their own.
 
 use std::{
     collections::HashMap,
@@ -75,22 +75,29 @@ impl Searches {
             return;
         }
         self.idle_cpu_time = idle_cpu_time;
-        let Some(dir) = container.backend.changes_dir(&container.id) else { return };
-        let lag = if container.backend.copies_image() { 0 } else { FILE_CLOCK_LAG_NANOSECONDS };
-        let since = container.created_at - lag;
-        let (reason, kind, path) = match tokio::task::spawn_blocking(move || search(&dir, since)).await {
-            Ok(Some(Unkept::Database(path))) => (DATABASE_NOT_KEPT, "the SQLite database ", path),
-            Ok(Some(Unkept::File(path))) if self.warned.is_none() => (FILES_NOT_KEPT, "", path),
-            _ => return,
-        };
-        let message = format!(
-            "it has written {kind}/{} outside a volume, and loses such files whenever its pod is replaced: if they matter, \
-             copy them out with `naru exec`, and then deploy with their directory as --storage-path",
-            path.display()
-        );
-        warnings.send(&container.sandbox.metadata(), &container.metadata.name, reason, message);
-        self.warned = Some((reason, Instant::now()));
+        let Some((reason, message)) = find(container).await else { return };
+        if reason == DATABASE_NOT_KEPT || self.warned.is_none() {
+            warnings.send(&container.sandbox.metadata(), &container.metadata.name, reason, message);
+            self.warned = Some((reason, Instant::now()));
+        }
     }
+}
+
+/// Searches the container now. Returns the reason and the message of a warning.
+pub async fn find(container: &Container) -> Option<(&'static str, String)> {
+    let dir = container.backend.changes_dir(&container.id)?;
+    let lag = if container.backend.copies_image() { 0 } else { FILE_CLOCK_LAG_NANOSECONDS };
+    let since = container.created_at - lag;
+    let (reason, kind, path) = match tokio::task::spawn_blocking(move || search(&dir, since)).await.ok()?? {
+        Unkept::Database(path) => (DATABASE_NOT_KEPT, "the SQLite database ", path),
+        Unkept::File(path) => (FILES_NOT_KEPT, "", path),
+    };
+    let message = format!(
+        "it has written {kind}/{} outside a volume, and loses such files whenever its pod is replaced: if they matter, \
+         copy them out with `naru exec`, and then deploy with their directory as --storage-path",
+        path.display()
+    );
+    Some((reason, message))
 }
 
 /// Searches the files that were modified after `since`, in Unix nanoseconds. Older ones are copies from the image. Blocks.

@@ -6,6 +6,7 @@
 //! Not here: who may connect (the servers), and running programs (the runtime).
 
 mod channel; // Streams, independent of their transport.
+pub mod command_log;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod negotiation; // Chooses the protocol of a connection.
@@ -20,6 +21,10 @@ pub use negotiation::UpgradeError;
 pub use port_forward::{NewSocket, OpenTunnel, OpenTunnelError, Target};
 pub use remote_command::{Options, Program};
 pub use upgrade::Upgrade;
+
+/// A command line of exec that starts no program. The runtime searches the container for files that it has written outside its
+/// volumes, and prints `REASON MESSAGE` as its event would have them, or nothing.
+pub const FIND_UNKEPT_FILES: &str = "/.naru/find-unkept-files";
 
 #[cfg(test)]
 mod tests;

@@ -17,8 +17,9 @@ use std::{
 
 use bytes::Bytes;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{ContainerStatus, PodStatus};
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
 use naru_files::guest_files;
+use naru_streaming::command_log;
 use tokio::{
     fs::File,
     io::{AsyncBufReadExt, AsyncReadExt, AsyncSeekExt, BufReader},
@@ -41,6 +42,8 @@ pub struct LogOptions {
     pub tail_lines: Option<u64>,
     pub limit_bytes: Option<u64>,
     pub since: Option<Timestamp>,
+    /// Whether to begin with the latest rotated file. See [`command_log`].
+    pub includes_rotated: bool,
 }
 
 impl LogOptions {
@@ -73,6 +76,12 @@ impl LogOptions {
         }
         Ok(options)
     }
+}
+
+/// Whether the pod's log is the output of a command. See [`command_log`].
+pub fn is_command_log(pod: &Pod) -> bool {
+    let manager = pod.metadata.labels.as_ref().and_then(|labels| labels.get(command_log::LABEL));
+    manager.is_some_and(|manager| command_log::applies_to(manager))
 }
 
 /// The id of the current or previous container whose log is requested, or the kubelet's error message.
@@ -133,6 +142,12 @@ pub async fn read(
     if let Some(lines) = options.tail_lines {
         let start = tail_start(reader.get_mut(), lines).await?;
         reader.seek(SeekFrom::Start(start)).await?;
+    } else if options.includes_rotated {
+        let current = path.clone();
+        let rotated = tokio::task::spawn_blocking(move || rotation::rotated_files(&current)).await;
+        if let Some(latest) = rotated.map_err(std::io::Error::other)??.pop() {
+            reader = BufReader::with_capacity(BLOCK as usize, open_file(&latest).await?);
+        }
     }
     let mut line = Vec::new();
     loop {

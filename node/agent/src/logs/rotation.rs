@@ -8,9 +8,11 @@ use std::{
 };
 
 use jiff::Timestamp;
+use naru_streaming::command_log;
 use tokio_util::sync::CancellationToken;
 
-use crate::{node::NodeContext, pod::ContainerRecord};
+use super::is_command_log;
+use crate::{identity::PodIdentity, node::NodeContext, pod::ContainerRecord};
 
 const CHECK_EVERY: Duration = Duration::from_secs(10);
 const MAX_BYTES: u64 = 10 << 20;
@@ -22,7 +24,7 @@ pub async fn run(context: Arc<NodeContext>, shutdown: CancellationToken) {
             let running =
                 observed.containers.iter().filter(|record| record.is_running() && !record.is_idle());
             for record in running {
-                if let Err(error) = rotate(&context, &context.logs.of_pod(&pod), record).await {
+                if let Err(error) = rotate(&context, &pod, record).await {
                     tracing::warn!(%error, container = record.id, "log file could not be rotated");
                 }
             }
@@ -30,10 +32,14 @@ pub async fn run(context: Arc<NodeContext>, shutdown: CancellationToken) {
     }
 }
 
-async fn rotate(context: &NodeContext, directory: &Path, record: &ContainerRecord) -> std::io::Result<()> {
-    let path = file_of(directory, &record.log_path);
+async fn rotate(context: &NodeContext, pod: &PodIdentity, record: &ContainerRecord) -> std::io::Result<()> {
+    let path = file_of(&context.logs.of_pod(pod), &record.log_path);
     let Ok(metadata) = tokio::fs::metadata(&path).await else { return Ok(()) };
     if metadata.len() <= MAX_BYTES {
+        return Ok(());
+    }
+    let is_command = context.workers.by_uid(&pod.uid).is_some_and(|report| is_command_log(report.pod.pod()));
+    if is_command && metadata.len() <= command_log::MAX_FILE_BYTES {
         return Ok(());
     }
     let suffix = Timestamp::now().strftime("%Y%m%d-%H%M%S").to_string();
@@ -44,7 +50,8 @@ async fn rotate(context: &NodeContext, directory: &Path, record: &ContainerRecor
         tokio::fs::rename(&old, &path).await?;
         return Err(std::io::Error::other(error.message));
     }
-    tokio::task::spawn_blocking(move || remove_oldest(&path)).await.map_err(std::io::Error::other)?
+    let kept = if is_command { 2 } else { MAX_FILES };
+    tokio::task::spawn_blocking(move || remove_oldest(&path, kept)).await.map_err(std::io::Error::other)?
 }
 
 /// Resolves the log path, which runtimes report as absolute or relative to the pod's log directory.
@@ -52,8 +59,9 @@ pub fn file_of(directory: &Path, log_path: &str) -> PathBuf {
     directory.join(log_path) // An absolute path replaces the directory.
 }
 
-fn remove_oldest(path: &Path) -> std::io::Result<()> {
-    let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Ok(()) };
+/// The rotated files of the log at `path`, the oldest first. Blocks.
+pub(super) fn rotated_files(path: &Path) -> std::io::Result<Vec<PathBuf>> {
+    let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Ok(Vec::new()) };
     let prefix = format!("{}.", name.to_string_lossy());
     let entries = std::fs::read_dir(parent)?.flatten();
     let mut rotated: Vec<_> = entries
@@ -61,7 +69,13 @@ fn remove_oldest(path: &Path) -> std::io::Result<()> {
         .map(|entry| entry.path())
         .collect();
     rotated.sort();
-    let surplus = (rotated.len() + 1).saturating_sub(MAX_FILES);
+    Ok(rotated)
+}
+
+/// Leaves `kept` files, with the current one.
+fn remove_oldest(path: &Path, kept: usize) -> std::io::Result<()> {
+    let rotated = rotated_files(path)?;
+    let surplus = (rotated.len() + 1).saturating_sub(kept);
     rotated.into_iter().take(surplus).try_for_each(std::fs::remove_file)
 }
 
@@ -78,7 +92,7 @@ mod tests {
         for day in 1..=7 {
             std::fs::write(format!("{}.2026010{day}-000000", path.display()), "old").unwrap();
         }
-        remove_oldest(&path).unwrap();
+        remove_oldest(&path, MAX_FILES).unwrap();
         let mut left: Vec<_> =
             std::fs::read_dir(directory.path()).unwrap().map(|e| e.unwrap().file_name()).collect();
         left.sort();

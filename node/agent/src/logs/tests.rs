@@ -84,6 +84,18 @@ async fn following_a_log_reads_new_and_rotated_files_until_the_container_exits()
     assert!(receiver.recv().await.is_none());
 }
 
+#[tokio::test]
+async fn a_commands_log_begins_with_its_rotated_file() {
+    let directory = TempDir::new().unwrap();
+    let path = directory.path().join("0.log");
+    std::fs::write(directory.path().join("0.log.1"), "2026-11-21T10:00:00Z stdout F one\n").unwrap();
+    std::fs::write(&path, "2026-11-21T10:00:01Z stdout F two\n").unwrap();
+    let (sender, mut receiver) = mpsc::channel(100);
+    read(path, LogOptions { includes_rotated: true, ..Default::default() }, || false, sender).await.unwrap();
+    assert_eq!(receiver.recv().await.unwrap(), "one\n");
+    assert_eq!(receiver.recv().await.unwrap(), "two\n");
+}
+
 #[test]
 fn log_query_parameters_are_parsed_as_by_the_kubelet() {
     let now: Timestamp = "2026-11-21T10:00:00Z".parse().unwrap();

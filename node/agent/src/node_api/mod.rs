@@ -162,6 +162,7 @@ impl Context {
                 format!("unable to retrieve container logs for naru://{id}"),
             );
         };
+        let options = LogOptions { includes_rotated: logs::is_command_log(report.pod.pod()), ..options };
         let workers = self.node.workers.clone();
         let uid = report.pod.identity.uid.clone();
         let is_running = move || {

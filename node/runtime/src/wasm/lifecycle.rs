@@ -68,6 +68,10 @@ impl CreatedContainer for CreatedWasm {
         if self.spec.http_ports.is_empty() { &self.declared_ports } else { &self.spec.http_ports }
     }
 
+    fn set_max_log_file(&self, bytes: u64) {
+        self.log.set_max_file(bytes);
+    }
+
     async fn start(
         mut self: Box<Self>,
         resources: Option<&LinuxContainerResources>,

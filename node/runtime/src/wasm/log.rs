@@ -1,7 +1,7 @@
 //! A container's output, in the log format that CRI defines.
 //!
 //! `<RFC 3339 time> <stdout|stderr> <F|P> <text>`: F ends a line, P marks a partial line. Invariant: a container that
-//! never stops writing takes no more than twice [`MAX_FILE`] of disk and a line's length of memory. One that never
+//! never stops writing takes no more than two full files of disk and a line's length of memory. One that never
 //! writes has no file.
 //!
 //! Specification: <https://github.com/kubernetes/design-proposals-archive/blob/main/node/kubelet-cri-logging.md>
@@ -43,7 +43,7 @@ static OPEN: AtomicUsize = AtomicUsize::new(0);
 static WRITES: LazyLock<Arc<WriteQueue>> = LazyLock::new(Arc::default);
 
 pub struct LogFile {
-    /// `None` if the output is not logged. Locked only by the thread of [`WRITES`].
+    /// `None` if the output is not logged. Once the container runs, it is locked only by the thread of [`WRITES`].
     file: Option<Arc<Mutex<RotatedFile>>>,
     /// Held while lines are queued.
     state: Mutex<LogState>,
@@ -152,6 +152,13 @@ impl LogFile {
         let (size, path, root) = (size(path)?, path.to_owned(), root.to_owned());
         let file = RotatedFile { path, root, max_size: max_file, file: None, size, has_failed: false };
         Ok(Self { file: Some(Arc::new(Mutex::new(file))), state: Mutex::default() })
+    }
+
+    /// Replaces [`MAX_FILE`], before anything is written.
+    pub fn set_max_file(&self, bytes: u64) {
+        if let Some(file) = &self.file {
+            file.lock().max_size = bytes;
+        }
     }
 
     /// Continues in a new file at the same path, after the old one was renamed.

@@ -154,6 +154,7 @@ impl Objects {
         if let Some(secret) = &parts.secret {
             replace_secret(&mut pod, &name.secrets(), secret);
         }
+        replace_shared_volumes(&mut pod);
         mount_volumes(&mut pod, parts);
         if let Some(storage) = &spec.storage {
             mount_data(&mut pod, storage, parts.claim);
@@ -218,6 +219,17 @@ fn replace_secret(pod: &mut PodSpec, old: &str, new: &str) {
     for source in pod.volumes.iter_mut().flatten().filter_map(|volume| volume.secret.as_mut()) {
         if source.secret_name.as_deref() == Some(old) {
             (source.secret_name, source.optional) = (Some(new.to_owned()), None);
+        }
+    }
+}
+
+/// Puts empty directories in place of the patch's writable claims and NFS shares, which have the deployed application's files.
+fn replace_shared_volumes(pod: &mut PodSpec) {
+    for volume in pod.volumes.iter_mut().flatten() {
+        let claim = volume.persistent_volume_claim.as_ref().map(|claim| claim.read_only);
+        let read_only = claim.or(volume.nfs.as_ref().map(|share| share.read_only));
+        if matches!(read_only, Some(None | Some(false))) {
+            *volume = typed(json!({ "name": volume.name, "emptyDir": {} }));
         }
     }
 }
@@ -343,6 +355,16 @@ mod tests {
         };
         assert_eq!(is_claim("/srv:/data"), [false, true]);
         assert_eq!(is_claim("/srv:/kept"), [false]);
+    }
+
+    #[test]
+    fn a_claim_of_the_patch_is_only_read() {
+        let claim = |name, read_only| json!({ "name": name, "persistentVolumeClaim": { "claimName": "live", "readOnly": read_only } });
+        let patch = json!({ "spec": { "volumes": [claim("written", false), claim("read", true)] } });
+        let pod = pod(json!({ "podTemplatePatch": patch }), &PodParts::default());
+        let mut volumes = pod.spec.unwrap().volumes.unwrap();
+        volumes.sort_by(|one, other| one.name.cmp(&other.name));
+        assert_eq!(json!(volumes), json!([claim("read", true), { "name": "written", "emptyDir": {} }]));
     }
 
     #[test]

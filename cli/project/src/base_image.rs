@@ -1,6 +1,7 @@
 //! The images on which servers are built. They are kept in the user's cache, in one store for each processor.
 
 use std::{
+    collections::BTreeSet,
     fs::{self, File},
     io::{BufWriter, Write},
     path::{Path, PathBuf},
@@ -62,6 +63,22 @@ impl BaseImage {
     /// The value of one of its environment variables.
     pub fn variable(&self, name: &str) -> Option<&str> {
         self.env.iter().find_map(|entry| entry.strip_prefix(name)?.strip_prefix('='))
+    }
+
+    /// The file names of its shared libraries. The first call for an image reads all of its layers. Blocks.
+    pub fn libraries(&self) -> anyhow::Result<BTreeSet<String>> {
+        let dir = user_cache::dir("libraries")?;
+        let list = dir.join(self.digest.replace(':', "-"));
+        if let Some(names) = fs::read(&list).ok().and_then(|json| serde_json::from_slice(&json).ok()) {
+            return Ok(names);
+        }
+        let (_lock, store) = open_store(&self.store_dir, &self.architecture)?;
+        let paths = store.find_files(&self.digest, |path| path.contains(".so"))?;
+        let names: BTreeSet<_> =
+            paths.iter().filter_map(|path| path.rsplit('/').next()).map(String::from).collect();
+        let json = serde_json::to_vec(&names)?;
+        fs::create_dir_all(&dir).and_then(|()| fs::write(list, json)).with_context(|| unwritable(&dir))?;
+        Ok(names)
     }
 
     /// A file without a name beside the image. The usual temporary directory may be in memory.

@@ -27,7 +27,8 @@ use super::{
     api::{self, ApplicationApi},
     registry_login::{self, NewLogin},
     retry::{retry, status_code},
-    rollout, schema, unkept_files,
+    rollout, schema,
+    unkept_files::{self, AcceptedLoss},
 };
 use crate::{
     args::{DeployArgs, ManifestFormat},
@@ -114,6 +115,7 @@ async fn build_and_write(args: &DeployArgs, mut source: Source) -> anyhow::Resul
         None => Existing::default(),
     };
     check_canary(&name, existing.application.as_ref(), args.canary.is_some())?;
+    inputs.check_libraries(&program, &existing)?;
     let reference = program.reference(&namespace);
     let login = NewLogin::read(&args.login, &reference)?;
     let auth = match (&login, &api) {
@@ -145,7 +147,12 @@ async fn build_and_write(args: &DeployArgs, mut source: Source) -> anyhow::Resul
     }
     let is_new = plan.application.metadata.uid.is_none();
     if !is_new && (names_secrets || old_spec.as_ref() != Some(&plan.application.spec)) {
-        unkept_files::confirm_loss(&api, args.loss.yes).await?;
+        let accepted = match (args.loss.yes, inputs.declines_storage()) {
+            (true, _) => AcceptedLoss::All,
+            (false, true) => AcceptedLoss::PlainFiles,
+            (false, false) => AcceptedLoss::Nothing,
+        };
+        unkept_files::confirm_beyond(&api, accepted).await?;
     }
     image::upload_program(&program, &cluster, &namespace).await?;
     if let Some(login) = &login {
@@ -214,7 +221,8 @@ fn open(args: &DeployArgs) -> anyhow::Result<Source> {
             "this directory has no project: to change only a secret, use `naru secret set NAME --app {name}`"
         );
     }
-    Source::open_for(&args.source, args.cluster.environment.as_deref())
+    Source::open_for(&args.source, args.cluster.environment.as_deref())?
+        .with_nearby_project(Path::new("."), args.name.as_deref())
 }
 
 /// See [`Inputs::check_bindings`]. A dry run may have no `cluster`.

@@ -33,7 +33,9 @@ const PIECE: usize = 256 << 10;
 /// The capacity of the send queue, in chunks.
 const QUEUE: usize = 4;
 /// The time for reading an image's config. Nodes may reach a registry that this host does not.
-const CONFIG_TIMEOUT: Duration = Duration::from_secs(15);
+const CONFIG_TIMEOUT: Duration = Duration::from_secs(15).saturating_add(MAX_RETRY_DELAY);
+/// See [`Settings::max_retry_delay`].
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// Images in a temporary directory, which is removed on drop.
 pub struct LocalImages {
@@ -48,6 +50,7 @@ impl LocalImages {
         let settings = Settings {
             registries: vec!["/etc/naru/certs.d".into()],
             keeps_layers_packed: true,
+            max_retry_delay: MAX_RETRY_DELAY,
             ..Settings::default()
         };
         Ok(Self { images: ImageStore::open_with(dir.path(), settings)?, _dir: dir })

@@ -1,14 +1,18 @@
-//! Keeps an application from changing between WebAssembly and Linux unnoticed, and a server's SQLite files from being lost.
+//! Keeps an application from changing between WebAssembly and Linux unnoticed, and a server from lacking a library or losing
+//! its SQLite files.
 
-use std::{collections::BTreeSet, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 use anyhow::ensure;
 use naru_application::{ProgramKind, claim::patched_mounts, names::PROCESS};
 use serde_json::Value;
 
-use super::{Target, inputs::Inputs, merge::Merged};
+use super::{Existing, Target, imports, inputs::Inputs, merge::Merged};
 use crate::{
-    program::{DataUse, Trigger},
+    program::{DataUse, Missing, Program, Trigger},
     project::APP_DIR,
 };
 
@@ -68,6 +72,11 @@ impl Inputs {
         self.is_server && !self.declines_storage() && (has_url || self.local_sqlite.is_some())
     }
 
+    /// Refuses a server that lacks a shared library, unless `allow-missing` names it.
+    pub fn check_libraries(&self, program: &Program, existing: &Existing) -> anyhow::Result<()> {
+        check_libraries(program.missing_libraries(), &imports::waivers(self, Some(existing)))
+    }
+
     /// Whether the user has said that its files need not last.
     pub fn declines_storage(&self) -> bool {
         let key = "storage.enabled";
@@ -117,6 +126,22 @@ pub fn check_sqlite(merged: &mut Merged, inputs: &Inputs, target: &Target<'_>) -
     Ok(())
 }
 
+fn check_libraries(files: &[Missing], waivers: &BTreeSet<String>) -> anyhow::Result<()> {
+    let missing = files
+        .iter()
+        .flat_map(|file| file.imports.iter().flatten().map(move |name| (name.as_str(), &file.importer)));
+    let missing: BTreeMap<_, _> = missing.filter(|(name, _)| !waivers.contains(*name)).collect();
+    let clauses: Vec<_> = missing.iter().map(|(name, file)| format!("{name} for {file}")).collect();
+    let used: Vec<_> = waivers.iter().map(String::as_str).collect();
+    ensure!(
+        missing.is_empty(),
+        "the base image lacks {}: name one that has such libraries as `base` under [build] in naru.toml, or add a Dockerfile; {}",
+        clauses.join(", "),
+        imports::remedy(&used, missing.keys().copied())
+    );
+    Ok(())
+}
+
 fn is_sqlite_url(value: &str) -> bool {
     value.starts_with("sqlite") && value.contains("://")
 }
@@ -128,4 +153,19 @@ fn names_dir(text: &str, dir: &str) -> bool {
     parts()
         .zip(parts().skip(1))
         .any(|(before, after)| !before.ends_with(is_in_name) && !after.starts_with(is_in_name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_library_needs_another_base_or_a_waiver() {
+        let files =
+            [Missing { importer: "/app/engine.node".into(), imports: Some(vec!["libssl.so.3".into()]) }];
+        let refusal = check_libraries(&files, &BTreeSet::new()).unwrap_err().to_string();
+        assert!(refusal.contains("lacks libssl.so.3 for /app/engine.node"), "{refusal}");
+        assert!(refusal.ends_with("--allow-missing libssl.so.3"), "{refusal}");
+        check_libraries(&files, &["libssl.so.3".to_owned()].into()).unwrap();
+    }
 }

@@ -156,15 +156,14 @@ fn add_needs(storage: &mut Storage, merged: &mut Merged, target: &Target<'_>) ->
          --storage-path, or leave out {}",
         merged.origin("storage.size")
     );
-    // Such a server is usually a database.
-    if matches!(target.data_use, DataUse::Linux { .. })
-        && merged.spec.expose == Some(Exposure::Tcp)
-        && !has_own_volume
-    {
-        merged.warn(format!(
-            "the image has no VOLUME, so {name} loses its files with each new version or secret: keep them with --storage-path"
-        ));
-    }
+    // Such a server is usually a database. Its pod may be lost without a command that could ask.
+    let is_tcp_server =
+        matches!(target.data_use, DataUse::Linux { .. }) && merged.spec.expose == Some(Exposure::Tcp);
+    ensure!(
+        !is_tcp_server || has_own_volume,
+        "the image has no VOLUME, so {name} would lose its files whenever its pod is replaced: keep them with --storage-path, \
+         or give --no-storage if it writes none that must last"
+    );
     Ok(())
 }
 

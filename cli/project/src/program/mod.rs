@@ -10,6 +10,7 @@ mod data_use;
 mod download; // Components that a Spin manifest names by URL.
 mod host_rules; // `_headers` and its like.
 mod layer;
+mod libraries; // Shared libraries that a server lacks.
 mod missing; // Imports that Naru does not provide.
 mod name;
 mod pack; // Packs an image from its parts.
@@ -122,7 +123,8 @@ impl Program {
     ) -> anyhow::Result<Self> {
         let archive =
             parts.pack(base, private).with_context(|| format!("cannot pack the image of {name}"))?;
-        Ok(Self::uninspected(name.to_owned(), Content::Linux(Arc::new(archive))))
+        let missing = libraries::find_missing(&parts.layers, base)?;
+        Ok(Self { missing, ..Self::uninspected(name.to_owned(), Content::Linux(Arc::new(archive))) })
     }
 
     fn uninspected(name: String, content: Content) -> Self {
@@ -191,6 +193,11 @@ impl Program {
                 needs_nats: self.needs_nats,
             },
         }
+    }
+
+    /// The shared libraries that its native files lack, if it is a server that Naru has packed.
+    pub(crate) fn missing_libraries(&self) -> &[Missing] {
+        if matches!(self.content, Content::Linux(_)) { &self.missing } else { &[] }
     }
 
     /// Whether Naru calls the program for HTTP requests; `None` for an image. A command may still listen on a port.

@@ -159,7 +159,7 @@ impl Versions<'_> {
 
 /// Prints a pod's log, and how its program exited. Returns whether standard output was closed.
 async fn print_log(pod: ProgramPod) -> bool {
-    match pod.attend().await {
+    match pod.attend(false).await {
         Ok(LogEnd::OutputClosed) => return true,
         Ok(LogEnd::Exited(exit)) => eprintln!("naru: {} {exit}; waiting for a change", pod.program()),
         Ok(LogEnd::Deleted) => {}

@@ -2,7 +2,7 @@
 
 use std::{
     cmp::Ordering,
-    io::{ErrorKind, Write as _},
+    io::{self, ErrorKind, Stdout},
 };
 
 use anyhow::{Context as _, ensure};
@@ -12,8 +12,11 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::{Api, api::LogParams};
 use naru_streaming::command_log::RELIABLE_BYTES;
 
+use crate::output::ProgramOutput;
+
 /// Strips the timestamps from the lines of a log. After a reconnect, skips the text that was already received.
 pub struct LogText {
+    output: ProgramOutput<Stdout>,
     /// The timestamp of the current line, in the log's own format.
     time: Vec<u8>,
     is_at_time: bool,
@@ -39,8 +42,25 @@ pub enum StreamEnd {
 type Position = (Option<Timestamp>, usize);
 
 impl LogText {
+    /// For the log of a command, which is its result: a file or a pipe gets it unchanged.
     pub fn new() -> Self {
-        Self { time: Vec::new(), is_at_time: true, position: (None, 0), known: None, received_bytes: 0 }
+        Self::with_output(ProgramOutput::data(io::stdout()))
+    }
+
+    /// For the log of a server, which quotes its visitors.
+    pub fn escaped() -> Self {
+        Self::with_output(ProgramOutput::text(io::stdout()))
+    }
+
+    fn with_output(output: ProgramOutput<Stdout>) -> Self {
+        Self {
+            output,
+            time: Vec::new(),
+            is_at_time: true,
+            position: (None, 0),
+            known: None,
+            received_bytes: 0,
+        }
     }
 
     /// Follows the container's log over one connection, and copies its new text to standard output.
@@ -62,8 +82,7 @@ impl LogText {
             }
             let (length, text) = (bytes.len(), self.take(bytes));
             self.received_bytes += if text.is_empty() { 0 } else { length };
-            let mut stdout = std::io::stdout().lock();
-            match stdout.write_all(&text).and_then(|()| stdout.flush()) {
+            match self.output.print(&text) {
                 Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(StreamEnd::OutputClosed),
                 written => written.context("cannot write to standard output")?,
             }
@@ -86,7 +105,7 @@ impl LogText {
     /// Prepares for a reconnect. Returns the timestamp from which to request the log.
     pub fn resume(&mut self) -> Option<Timestamp> {
         let known = *self.known.get_or_insert(self.position);
-        *self = Self { known: Some(known), received_bytes: self.received_bytes, ..Self::new() };
+        (self.time, self.is_at_time, self.position) = (Vec::new(), true, (None, 0));
         // In whole seconds, as the request has it; the client would round up.
         known.0.and_then(|time| Timestamp::from_second(time.as_second()).ok())
     }

@@ -26,7 +26,7 @@ pub async fn run(args: RunArgs) -> anyhow::Result<ExitCode> {
 async fn attend(session: &Session, source: &Source, program: &Program) -> anyhow::Result<ExitCode> {
     let pod = session.launch(source, program, Launch::Only).await?;
     let end = tokio::select! {
-        end = pod.attend() => end?,
+        end = pod.attend(program.serves_http() != Some(true)) => end?,
         Err(error) = pod.forward_stdin() => return Err(error),
         Err(error) = session.publish(&pod) => return Err(error),
     };

@@ -239,7 +239,7 @@ impl Session {
         eprintln!("naru: running {program}");
         let pod =
             self.start(manifest, LocalhostTunnel { program, has_service: false, ..tunnel }, false).await?;
-        match pod.attend().await? {
+        match pod.attend(false).await? {
             LogEnd::Exited(Exit { code: 0, .. }) => Ok(()),
             LogEnd::Exited(exit) => bail!("{} {exit}", pod.program()),
             LogEnd::Deleted | LogEnd::OutputClosed => bail!("{} was interrupted", pod.program()),

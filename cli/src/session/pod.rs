@@ -106,17 +106,19 @@ impl ProgramPod {
     }
 
     /// Copies the pod's log to standard output, and serves its connections to localhost, until the program ends.
-    pub async fn attend(&self) -> anyhow::Result<LogEnd> {
+    ///
+    /// With `is_result`, a file or a pipe gets the program's bytes unchanged.
+    pub async fn attend(&self, is_result: bool) -> anyhow::Result<LogEnd> {
         tokio::select! {
-            end = self.follow_log(CONTAINER) => end,
-            Ok(end @ (LogEnd::Exited(_) | LogEnd::OutputClosed)) = self.follow_log(service_container::NAME),
+            end = self.follow_log(CONTAINER, is_result) => end,
+            Ok(end @ (LogEnd::Exited(_) | LogEnd::OutputClosed)) = self.follow_log(service_container::NAME, false),
                 if self.tunnel.has_service => Ok(end),
             never = self.tunnel.serve() => match never {},
         }
     }
 
-    async fn follow_log(&self, container: &str) -> anyhow::Result<LogEnd> {
-        let (mut text, mut end) = (LogText::new(), None);
+    async fn follow_log(&self, container: &str, is_result: bool) -> anyhow::Result<LogEnd> {
+        let (mut text, mut end) = (if is_result { LogText::new() } else { LogText::escaped() }, None);
         loop {
             match text.print(&self.pods, &self.name, container).await? {
                 StreamEnd::NotFound => return Ok(LogEnd::Deleted),

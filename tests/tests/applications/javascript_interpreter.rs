@@ -99,3 +99,24 @@ async fn each_probe_has_the_result_of_workerd_or_a_listed_difference() {
     fs::rename(aside, libraries).unwrap();
     compare_with_workerd(&project, &project.deploy(&["--request-timeout", "5m"]), &["libraries"]);
 }
+
+#[tokio::test]
+async fn no_request_sees_the_async_local_storage_of_another_when_memory_is_short() {
+    let project = JavaScriptProject::start("pool");
+    project.write("package.json", "{}");
+    project.write(
+        "src/index.js",
+        r#"import { AsyncLocalStorage } from "node:async_hooks";
+        const [visitor, waiting] = [new AsyncLocalStorage(), []];
+        export default {
+          fetch: (request) => visitor.run(new URL(request.url).pathname, async () => {
+            const seen = new Promise((resolve) => waiting.push(() => resolve(visitor.getStore())));
+            setTimeout(() => waiting.splice(0).forEach((callback) => callback()), 100);
+            return new Response(await seen);
+          }),
+        };"#,
+    );
+    let site = project.deploy(&["--memory", "32Mi"]);
+    let paths: Vec<_> = (0..16).map(|visitor| format!("/{visitor}")).collect();
+    assert_eq!(futures::future::join_all(paths.iter().map(|path| site.get(path))).await, paths);
+}

@@ -143,6 +143,7 @@ fn config(parts: &ImageParts, diff_ids: &[String]) -> Value {
     if parts.is_interpreted {
         labels.extend([("dev.naru.initialize", "true"), ("dev.naru.reuse-instances", "true")]);
     }
+    labels.extend(parts.needs_exclusive_instances.then_some(("dev.naru.share-instances", "false")));
     let env: Vec<_> = parts.env.iter().map(|(name, value)| format!("{name}={value}")).collect();
     let mut config = json!({ "Env": env, "Labels": labels });
     if let Some(dir) = &parts.working_dir {

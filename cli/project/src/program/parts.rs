@@ -15,6 +15,8 @@ pub struct ImageParts {
     /// Whether the module is one of Naru's interpreters. It loads the application before a pod is ready, and an instance of it
     /// handles many requests.
     pub is_interpreted: bool,
+    /// Whether requests could see each other's state if they shared an instance.
+    pub needs_exclusive_instances: bool,
 }
 
 /// A prepared directory, which is taken whole.

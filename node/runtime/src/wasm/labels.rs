@@ -10,12 +10,15 @@ pub const FALLBACK: &str = "dev.naru.assets.fallback";
 pub const HANDLER_FIRST: &str = "dev.naru.assets.handler-first";
 pub const INITIALIZE: &str = "dev.naru.initialize";
 const REUSE_INSTANCES: &str = "dev.naru.reuse-instances";
+const SHARE_INSTANCES: &str = "dev.naru.share-instances";
 
 #[derive(Debug, PartialEq)]
 pub struct ImageLabels {
     pub assets: Option<AssetLabels>,
     /// Applies unless the pod says otherwise.
     pub reuse: Reuse,
+    /// Whether an instance may have several requests at once, unless the pod says otherwise.
+    pub shares: bool,
     /// Whether the service must load its application before it is ready.
     pub initializes: bool,
 }
@@ -34,7 +37,7 @@ impl ImageLabels {
     /// author meant.
     pub fn parse(labels: &BTreeMap<String, String>) -> Result<Self, String> {
         let (mut dir, mut fallback, mut is_handler_first, mut reuses) = (None, None, false, false);
-        let mut initializes = false;
+        let (mut initializes, mut shares) = (false, true);
         for (name, value) in labels {
             let invalid =
                 |expected: &str| format!("its label {name} is \"{value:.200}\", and must be {expected}");
@@ -50,6 +53,7 @@ impl ImageLabels {
                 (HANDLER_FIRST, _) => is_handler_first = flag()?,
                 (INITIALIZE, _) => initializes = flag()?,
                 (REUSE_INSTANCES, _) => reuses = flag()?,
+                (SHARE_INSTANCES, _) => shares = flag()?,
                 _ => {
                     return Err(format!("its label {name:.200} is unknown; correct it, or upgrade the node"));
                 }
@@ -62,6 +66,7 @@ impl ImageLabels {
         Ok(Self {
             assets: dir.map(|dir| AssetLabels { dir, fallback, is_handler_first }),
             reuse: if reuses { Reuse::UNLIMITED } else { Reuse::ByVersion },
+            shares,
             initializes,
         })
     }
@@ -93,6 +98,6 @@ mod tests {
     #[test]
     fn false_is_the_default() {
         let labels = parse(&[(HANDLER_FIRST, "false"), (REUSE_INSTANCES, "false"), (INITIALIZE, "false")]);
-        assert_eq!(labels, Ok(ImageLabels { assets: None, reuse: Reuse::ByVersion, initializes: false }));
+        assert_eq!(labels, Ok(ImageLabels { assets: None, reuse: Reuse::ByVersion, shares: true, initializes: false }));
     }
 }

@@ -320,6 +320,7 @@ impl JavaScript {
             let locales = intl::layer_for(&bundle::file(&self.dir)).await?;
             parts.layers = locales.into_iter().chain([application]).collect();
             parts.is_interpreted = true;
+            parts.needs_exclusive_instances = bundle::uses_async_local_storage(&self.dir)?;
         }
         Ok(Built::Parts(parts))
     }

@@ -98,6 +98,15 @@ pub fn missing_globals(dir: &Path) -> Vec<&'static str> {
     MISSING_GLOBALS.into_iter().filter(is_needed).collect()
 }
 
+/// Whether the last bundle of the project in `dir` can use `AsyncLocalStorage`, for which finish.mjs must have marked it.
+///
+/// A callback that one request has left with a library, such as a pool, runs with the store of the request that calls it.
+pub fn uses_async_local_storage(dir: &Path) -> anyhow::Result<bool> {
+    let path = file(dir);
+    let code = fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
+    Ok(code.contains(r#"Symbol.for("naru.rewritten")"#))
+}
+
 /// Fails if the last bundle of the project in `dir` was made with another `config`.
 pub fn check_is_current(dir: &Path, config: &AdapterConfig) -> anyhow::Result<()> {
     let written = fs::read(output::build_dir(dir).join("adapter/config.json")).unwrap_or_default();

@@ -59,7 +59,7 @@ async fn serve(
     let mut api = args.api;
     if let Some(url) = &args.join {
         // A member that has joined and then cannot start would be missing from the majority.
-        snapshot::schedule(&api.snapshots, data_dir)?;
+        snapshot::schedule(&api, data_dir)?;
         if contact.listen.ip().is_loopback() {
             // No address was chosen, and the other members must be able to reach this member.
             contact.listen.set_ip(member::address_towards(url)?);
@@ -270,7 +270,7 @@ impl Member {
         let plane_settings = PlaneSettings {
             data_dir: data_dir.join("server"),
             backup,
-            snapshots: snapshot::schedule(&api.snapshots, data_dir)?,
+            snapshots: snapshot::schedule(&api, data_dir)?,
             tls_sans,
             admin_kubeconfig: kubeconfig.clone(),
             bootstrap_kubeconfig: data_dir.join("bootstrap-kubeconfig"),

@@ -85,11 +85,11 @@ pub async fn check_schedule(cluster: &Cluster, application: &ApplicationName) ->
     }
     ensure!(
         !is_certain,
-        "the volume of {name} would not be backed up: start the servers with --snapshot-interval, or leave [backup] out of \
+        "the volume of {name} would not be backed up: give the servers a --snapshot-interval above 0, or leave [backup] out of \
          naru.toml"
     );
     eprintln!(
-        "naru: warning: this server has no --snapshot-interval: unless another one has, the volume of {name} is not backed up"
+        "naru: warning: this server has --snapshot-interval 0: unless another one saves snapshots, the volume of {name} is not backed up"
     );
     Ok(())
 }

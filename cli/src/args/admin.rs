@@ -51,6 +51,9 @@ pub struct RestoreArgs {
     /// The key with which the snapshot is encrypted, as all in a bucket are.
     #[arg(long, value_name = "FILE")]
     pub snapshot_key_file: Option<PathBuf>,
+    /// The cluster's keys for encryption at rest, for a snapshot that a server has saved in its data directory.
+    #[arg(long, value_name = "FILE", conflicts_with = "snapshot_key_file")]
+    pub encryption_provider_config: Option<PathBuf>,
     /// A .env file with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and, if needed, AWS_REGION and AWS_ENDPOINT_URL
     /// [default: the environment].
     #[arg(long, value_name = "FILE")]

@@ -178,18 +178,19 @@ pub struct ApiArgs {
 /// Scheduled snapshots.
 #[derive(Debug, Clone, Args)]
 pub struct SnapshotArgs {
-    /// Save a snapshot of the cluster at this interval, such as 6h. Snapshots have all Secrets and keys; in a directory,
-    /// they are in plain text [default: never].
-    #[arg(long = "snapshot-interval", value_name = "DURATION", value_parser = duration)]
+    /// Save a snapshot of the cluster at this interval; 0 for none. Snapshots have all Secrets and keys [default: 12h].
+    #[arg(long = "snapshot-interval", value_name = "DURATION", value_parser = period)]
     pub interval: Option<Duration>,
-    /// The number of scheduled snapshots to keep.
-    #[arg(long = "snapshot-retention", value_name = "N", default_value = "5", requires = "interval")]
-    pub retention: std::num::NonZeroUsize,
-    /// The directory for scheduled snapshots, best on another disk [default: `snapshots` in the data directory].
-    #[arg(long = "snapshot-dir", value_name = "DIR", requires = "interval", conflicts_with_all = BUCKET_FLAGS)]
+    /// The number of scheduled snapshots to keep [default: 5, and in the data directory no more than fit into a quarter
+    /// of the free space].
+    #[arg(long = "snapshot-retention", value_name = "N")]
+    pub retention: Option<std::num::NonZeroUsize>,
+    /// The directory for scheduled snapshots, best on another disk. They are not encrypted there [default: `snapshots` in
+    /// the data directory, encrypted if the store is].
+    #[arg(long = "snapshot-dir", value_name = "DIR", conflicts_with_all = BUCKET_FLAGS)]
     pub dir: Option<PathBuf>,
     /// Save them in this bucket instead, encrypted: s3://BUCKET/PREFIX. Give it to all servers; one of them uploads.
-    #[arg(long, value_name = "URL", requires = "interval", requires = "snapshot_key_file")]
+    #[arg(long, value_name = "URL", requires = "snapshot_key_file")]
     pub snapshot_bucket: Option<String>,
     /// The key that encrypts the snapshots in the bucket: 32 random bytes in base64. Keep a copy outside the cluster.
     #[arg(long, value_name = "FILE", requires = "snapshot_bucket")]

@@ -78,7 +78,14 @@ pub struct UpArgs {
 impl UpArgs {
     /// The settings of a cluster for one command: all of it in `dir`, on free ports, and without disk-pressure eviction.
     pub fn temporary(dir: &Path) -> Self {
-        let line = ["up", "--listen", "127.0.0.1:0", "--eviction-hard", "nodefs.available<0%"];
+        let line = [
+            "up",
+            "--listen",
+            "127.0.0.1:0",
+            "--eviction-hard",
+            "nodefs.available<0%",
+            "--snapshot-interval=0",
+        ];
         Self {
             data_dir: Some(dir.into()),
             kubelet_dir: Some(dir.join("kubelet")),

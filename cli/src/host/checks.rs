@@ -73,9 +73,15 @@ pub async fn warn_of_remaining_files(cluster: &Cluster, host: &Host) {
 /// Describes the directory of a server's scheduled snapshots. One whose flags are unknown may have one.
 fn snapshot_dir(flags: Option<&str>) -> Option<&str> {
     let Some(flags) = flags else { return Some("a directory, if any,") };
-    flag_value(flags, "snapshot-interval")?;
     let dir = flag_value(flags, "snapshot-dir").unwrap_or("`snapshots` in its data directory");
-    flag_value(flags, "snapshot-bucket").is_none().then_some(dir)
+    (has_duty(flags, "snapshot-interval") && !has_duty(flags, "snapshot-bucket")).then_some(dir)
+}
+
+/// Whether a server with these flags has one of the [`DUTIES`].
+fn has_duty(flags: &str, flag: &str) -> bool {
+    let interval = flag_value(flags, "snapshot-interval").map(naru_model::duration::parse_go);
+    let is_off = matches!(interval, Some(Ok(interval)) if interval.is_zero());
+    !is_off && (flag == "snapshot-interval" || flag_value(flags, flag).is_some())
 }
 
 fn flag_value<'a>(flags: &'a str, flag: &str) -> Option<&'a str> {
@@ -101,14 +107,13 @@ fn quorum_reason(staying: &[MemberStatus]) -> Option<String> {
 
 /// Refuses the last server with one of the [`DUTIES`].
 async fn duty_reason(cluster: &Cluster, leaving: &MemberStatus, staying: &[MemberStatus]) -> Option<String> {
-    let has = |flags: &str, flag: &str| flag_value(flags, flag).is_some();
     let own = flags(cluster, leaving).await?;
-    let mut duties: Vec<_> = DUTIES.into_iter().filter(|(flag, _)| has(&own, flag)).collect();
+    let mut duties: Vec<_> = DUTIES.into_iter().filter(|(flag, _)| has_duty(&own, flag)).collect();
     for other in staying {
         if !duties.is_empty()
             && let Some(theirs) = flags(cluster, other).await
         {
-            duties.retain(|(flag, _)| !has(&theirs, flag));
+            duties.retain(|(flag, _)| !has_duty(&theirs, flag));
         }
     }
     duties.first().map(|(flag, duty)| format!("it is the only server that {duty}: give another one --{flag}"))
@@ -173,7 +178,8 @@ mod tests {
         assert_eq!(snapshot_dir(Some("snapshot-dir=/mnt\nsnapshot-interval=1h")), Some("/mnt"));
         assert!(snapshot_dir(Some("snapshot-interval=1h")).is_some() && snapshot_dir(None).is_some());
         assert_eq!(snapshot_dir(Some("snapshot-bucket=s3://b\nsnapshot-interval=1h")), None);
-        assert_eq!(snapshot_dir(Some("snapshot-retention=5")), None);
+        assert!(snapshot_dir(Some("")).is_some());
+        assert_eq!(snapshot_dir(Some("snapshot-interval=0s")), None);
     }
 
     #[test]

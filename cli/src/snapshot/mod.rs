@@ -14,7 +14,7 @@ use crate::{
     args::{RestoreArgs, SnapshotCommand},
     signals,
 };
-pub use schedule::schedule;
+pub use schedule::{DEFAULT_START_DELAY, schedule};
 
 pub async fn run(command: SnapshotCommand) -> anyhow::Result<()> {
     let shutdown = signals::shutdown_token()?;

@@ -30,7 +30,7 @@ pub async fn restore(args: &RestoreArgs, dir: &Path, shutdown: &CancellationToke
         "restored the cluster of {} (revision {})\n{}\n\
          start it with:\n  naru up {flags}\n\
          or, if it had several hosts:\n  naru server {flags} --listen ADDRESS:6443\n\
-         add the other flags that it had: without --snapshot-interval, it saves no snapshots",
+         add the other flags that it had, such as those for snapshots, and --alert-webhook unless this is a rehearsal",
         restored.summary.about.created,
         restored.summary.about.revision,
         contents::describe(restored.summary.contents.as_ref())

@@ -3,7 +3,7 @@
 use std::{io, path::Path, sync::Arc};
 
 use anyhow::{Context as _, ensure};
-use naru_backup::{Bucket, OnProgress, RestoreError, SnapshotKey, SnapshotSource, Summary};
+use naru_backup::{Bucket, OnProgress, RestoreError, SnapshotKey, SnapshotSource, StoreKeys, Summary};
 use naru_oci_fallback::Progress;
 use naru_project::dotenv;
 use tokio_util::sync::CancellationToken;
@@ -25,7 +25,10 @@ pub async fn open(args: &RestoreArgs, shutdown: &CancellationToken) -> anyhow::R
     let (key_file, env_file) = (args.snapshot_key_file.as_deref(), args.snapshot_s3_env_file.as_deref());
     let Some(url) = args.snapshot.to_str().filter(|text| text.starts_with(Bucket::SCHEME)) else {
         ensure!(env_file.is_none(), "--snapshot-s3-env-file has no effect on a file; leave it out");
-        let key = key_file.map(SnapshotKey::read).transpose()?;
+        let key = match &args.encryption_provider_config {
+            Some(config) => store_key(config, &args.snapshot)?,
+            None => key_file.map(SnapshotKey::read).transpose()?,
+        };
         return Ok(Arc::new(SnapshotSource::file(&args.snapshot, key)?));
     };
     let key_file =
@@ -35,6 +38,13 @@ pub async fn open(args: &RestoreArgs, shutdown: &CancellationToken) -> anyhow::R
     let source = found.with_context(|| format!("cannot restore from {}", bucket.url()))?;
     eprintln!("naru: reading {}", source.name);
     Ok(Arc::new(source))
+}
+
+/// The key of `snapshot` among those of the encryption configuration `config`; `None` if it is plain.
+fn store_key(config: &Path, snapshot: &Path) -> anyhow::Result<Option<SnapshotKey>> {
+    let mut keys = StoreKeys::default();
+    keys.load(config)?;
+    Ok(keys.find(snapshot).with_context(|| format!("cannot read {}", snapshot.display()))?.cloned())
 }
 
 pub async fn verify(source: &Arc<SnapshotSource>, shutdown: &CancellationToken) -> anyhow::Result<Summary> {

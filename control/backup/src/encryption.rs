@@ -31,7 +31,7 @@ const MAX_KEY_FILE_BYTES: u64 = 1024;
 
 /// The secret with which snapshots are encrypted.
 #[derive(Clone)]
-pub struct SnapshotKey([u8; KEY_BYTES]);
+pub struct SnapshotKey(pub(crate) [u8; KEY_BYTES]);
 
 /// Why a key file cannot be used. The text names the file, and the command that makes a key.
 #[derive(Debug, thiserror::Error)]
@@ -41,7 +41,10 @@ pub struct ReadKeyError(String);
 /// Why a snapshot cannot be decrypted. The text continues the snapshot's name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecryptionError {
-    #[error("is encrypted: name its key with --snapshot-key-file")]
+    #[error(
+        "is encrypted: name its key with --snapshot-key-file, or with --encryption-provider-config if a server has saved it \
+         in its data directory"
+    )]
     NoKey,
     #[error(
         "is not an encrypted snapshot, so the key does not prove its origin; a plain file needs no --snapshot-key-file"
@@ -146,6 +149,13 @@ impl SnapshotKey {
         let key = secret.expand(&info, &CHACHA20_POLY1305).expect("HKDF can derive one key");
         Cipher { key: LessSafeKey::new(key.into()), counter: 0 }
     }
+}
+
+/// The id of the key with which a snapshot is encrypted; `None` for a plain one.
+pub(crate) fn key_id(snapshot: impl Read) -> io::Result<Option<String>> {
+    let mut header = Vec::new();
+    snapshot.take((MAGIC.len() + KEY_ID_BYTES) as u64).read_to_end(&mut header)?;
+    Ok(header.strip_prefix(MAGIC).map(hex::encode))
 }
 
 impl fmt::Debug for SnapshotKey {

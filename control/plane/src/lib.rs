@@ -71,7 +71,7 @@ use members::{
 use metrics::MemberCollector;
 pub use naru_controllers::DefaultGatewayPort;
 use snapshots::ScheduledSnapshots;
-pub use snapshots::{SnapshotDestination, SnapshotSchedule};
+pub use snapshots::{NewestSnapshot, SnapshotDestination, SnapshotPlace, SnapshotSchedule};
 
 /// The marker file in the data directory that records that there has been another member.
 const HAS_OTHERS: &str = "has-others";
@@ -303,6 +303,13 @@ impl ControlPlane {
             bootstrap::write(&client, &settings.cluster, &bootstrap::addresses(&store, endpoint), ca_certs)
                 .await
                 .map_err(StartError::Bootstrap)?;
+        }
+        let restored = settings.data_dir.join(naru_backup::RESTORED_MARKER);
+        if restored.exists() {
+            alerts::suspend_webhook(&client).await.map_err(StartError::Bootstrap)?;
+            std::fs::remove_file(&restored)
+                .and_then(|()| durable::flush_parent(&restored))
+                .map_err(|source| StartError::DataDir { path: settings.data_dir.clone(), source })?;
         }
         // Load the roles that were just written: everything from here on is authorized by them.
         authorizer.rbac.refresh(&store.snapshot());

@@ -174,7 +174,8 @@ async fn the_claim_keeps_an_images_volume_for_one_pod_at_a_time() {
 
 #[tokio::test]
 async fn a_server_gets_a_working_url_and_a_warning_for_its_files_and_serves_after_a_restart_in_soak() {
-    let args = vec!["--domain=example.test".into(), "--no-host-ingress".into()];
+    let args =
+        vec!["--domain=example.test".into(), "--no-host-ingress".into(), "--snapshot-interval=0".into()];
     let mut linux = LinuxCluster::start_as(Options { args, ..Options::default() }, |_| ()).await;
     let dir = linux.build_context();
     let deploy = |settings: &str| {

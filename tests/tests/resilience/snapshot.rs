@@ -7,6 +7,7 @@ use naru_tests::{
     Cluster, Kubectl, Options,
     applications::{Fixture, Pod},
     eventually, finish, naru_command, sample, web,
+    webhook::Webhook,
 };
 
 /// A queue that keeps its messages, and a claim that no pod uses.
@@ -285,4 +286,54 @@ async fn snapshots_are_saved_on_a_schedule_and_the_newest_are_kept() {
     assert_eq!(fs::metadata(&newest).expect("a file").permissions().mode() & 0o777, 0o600);
     let [file, restored] = [newest, dir.join("restored")].map(|path| path.display().to_string());
     cluster.naru(&["snapshot", "restore", &file, "--data-dir", &restored]).ok();
+}
+
+#[tokio::test]
+async fn a_scheduled_snapshot_is_as_private_as_the_store_and_its_copy_leaves_the_webhook_alone() {
+    let (dir, webhook) = (tempfile::tempdir().unwrap(), Webhook::start().await);
+    let [keys, file] = ["keys.yaml", "snapshot"].map(|name| dir.path().join(name).display().to_string());
+    let secret = BASE64.encode([7; 32]);
+    let encryption = format!(
+        "apiVersion: apiserver.config.k8s.io/v1\nkind: EncryptionConfiguration\nresources:\n- resources: [secrets]\n  \
+         providers:\n  - aesgcm: {{keys: [{{name: one, secret: {secret}}}]}}\n"
+    );
+    fs::write(&keys, encryption).unwrap();
+    let args = vec![format!("--encryption-provider-config={keys}")];
+    let mut cluster = Cluster::start_with(Options { args, ..Options::default() });
+    assert!(cluster.naru(&["status"]).ok().contains("snapshots: none yet"));
+    let url = format!("--from-literal=url={}", webhook.url);
+    cluster
+        .kubectl()
+        .run(&["create", "secret", "generic", "naru-alert-webhook", "-n", "kube-system", &url])
+        .ok();
+    cluster.stop();
+
+    let data = cluster.data_dir();
+    let settings = fs::read_to_string(data.join("settings.toml")).unwrap();
+    fs::write(data.join("settings.toml"), settings + "snapshot-interval = '1h'\n").unwrap();
+    cluster.up();
+    eventually("the status has the snapshot", async || {
+        let status = cluster.naru(&["status"]).ok();
+        if status.contains("none leaves its host") { Ok(()) } else { Err(status) }
+    })
+    .await;
+    webhook.wait_for("WebhookTest", "resolved").await;
+    cluster.stop();
+    fs::rename(fs::read_dir(data.join("snapshots")).unwrap().next().unwrap().unwrap().path(), &file).unwrap();
+    for plain in [secret, BASE64.encode(&webhook.url)] {
+        assert_eq!(memchr::memmem::find(&fs::read(&file).unwrap(), plain.as_bytes()), None);
+    }
+
+    fs::remove_dir_all(&data).unwrap();
+    let restore = ["snapshot", "restore", &file, "--data-dir", data.to_str().unwrap()];
+    assert!(cluster.naru(&restore).refused().contains("--encryption-provider-config"));
+    cluster.naru(&[&restore[..], &["--encryption-provider-config", &keys]].concat()).ok();
+    let received = webhook.alerts();
+    cluster.up();
+    eventually("the status says that no alerts are sent", async || {
+        let warnings = cluster.naru(&["status"]).stderr;
+        if warnings.contains("does not call the original's webhook") { Ok(()) } else { Err(warnings) }
+    })
+    .await;
+    assert_eq!(webhook.alerts(), received);
 }

@@ -5,6 +5,7 @@
 mod data; // One application's data and queues.
 mod objects; // Reads namespaces.
 mod report;
+mod snapshots;
 mod tasks;
 
 use naru_application::names::ApplicationName;
@@ -44,14 +45,22 @@ pub async fn status(args: StatusArgs) -> anyhow::Result<()> {
         (OutputFormat::Json, None) => output::say(serde_json::to_string_pretty(&report.rows)?)?,
         (OutputFormat::Json, Some(hosts)) => {
             let hosts: Vec<_> = hosts.iter().map(Host::to_json).collect();
-            let status =
-                json!({ "applications": report.rows, "hosts": hosts, "problems": report.failures() });
+            let status = json!({
+                "applications": report.rows,
+                "hosts": hosts,
+                "snapshots": report.snapshots,
+                "problems": report.failures(),
+            });
             output::say(format_args!("{status:#}"))?;
         }
         (OutputFormat::Table, hosts) => {
+            let snapshots = report.snapshots.as_ref().filter(|_| chosen.is_none());
             print_applications(&cluster, &report, scope, chosen).await?;
             if let Some(hosts) = hosts {
                 output::say(format_args!("\n{}\n{}", host::table(&hosts), host::tolerance(&hosts)))?;
+            }
+            if let Some(snapshots) = snapshots {
+                output::say(output::printable(&snapshots::line(snapshots, jiff::Timestamp::now()), &[]))?;
             }
         }
     }

@@ -7,6 +7,7 @@ use kube::{Client, api::ListParams};
 use naru_application::{Application, Exposure};
 use naru_health::{Problem, TrackStatus, namespace_findings, rows};
 use naru_model::{Object as _, StoreOutage};
+use naru_plane::NewestSnapshot;
 
 use super::objects;
 use crate::{cluster_health, gateway, output, tenant};
@@ -22,6 +23,8 @@ pub struct StatusReport {
     pub problems: Vec<Problem>,
     /// The problems of the cluster itself, as far as the user may know them.
     pub warnings: Vec<String>,
+    /// The newest first. `None` if the user may not know them.
+    pub snapshots: Option<Vec<NewestSnapshot>>,
     pub suspended_tenants: Vec<String>,
     pub has_leader: bool,
     pub is_cluster_wide: bool,
@@ -42,6 +45,7 @@ impl StatusReport {
             objects.is_suspended = suspended_tenants.contains(name);
         }
         let (cluster, outcome) = cluster_health::read(client).await;
+        let snapshots = outcome.is_ok().then(|| cluster.snapshots());
         if namespace.is_none() {
             outcome?;
         }
@@ -73,6 +77,7 @@ impl StatusReport {
             applications: namespaces.into_values().flat_map(|objects| objects.applications).collect(),
             problems,
             warnings,
+            snapshots,
             suspended_tenants,
             has_leader,
             is_cluster_wide: namespace.is_none(),

@@ -49,7 +49,7 @@ pub enum VolumeError {
         /// The end of a dump's standard error. It may have secrets, so it is not part of the message.
         output: String,
     },
-    #[error("this server saves no backups: it has no --snapshot-interval")]
+    #[error("this server saves no backups: it has --snapshot-interval 0")]
     NoSchedule,
     #[error("the servers have not begun to save snapshots in their bucket")]
     NoSeries,

@@ -6,8 +6,8 @@ use naru_health::{AlertLedger, Findings, Problem, member_findings, node_findings
 use naru_model::Object as _;
 use naru_store::MemberStatus;
 
-use super::config_maps::{LEDGER, LEDGER_KEY, MEMBER_PROBLEMS, NAMESPACE};
-use crate::snapshots::BucketStatus;
+use super::config_maps::{LEDGER, LEDGER_KEY, MEMBER_PROBLEMS, MEMBER_SNAPSHOTS, NAMESPACE};
+use crate::snapshots::{BucketStatus, NewestSnapshot};
 
 /// The objects by which the leader and `naru status` judge the cluster.
 #[derive(Default)]
@@ -20,7 +20,7 @@ pub struct ClusterObjects {
 
 impl ClusterObjects {
     pub const NAMESPACE: &str = NAMESPACE;
-    pub const CONFIG_MAPS: [&str; 3] = [BucketStatus::NAME, MEMBER_PROBLEMS, LEDGER];
+    pub const CONFIG_MAPS: [&str; 4] = [BucketStatus::NAME, MEMBER_PROBLEMS, MEMBER_SNAPSHOTS, LEDGER];
 
     pub fn findings(&self, now: Timestamp) -> Findings {
         let mut findings = Findings::default();
@@ -34,6 +34,16 @@ impl ClusterObjects {
             findings.problems.extend(BucketStatus::of(map).problems(now));
         }
         findings
+    }
+
+    /// The newest scheduled snapshot in a bucket, and that in each member's directory. The newest of them is first.
+    pub fn snapshots(&self) -> Vec<NewestSnapshot> {
+        let in_bucket = self.config_map(BucketStatus::NAME).and_then(|map| BucketStatus::of(map).newest());
+        let published = self.members.iter().filter_map(|member| self.value(MEMBER_SNAPSHOTS, &member.name));
+        let mut snapshots: Vec<NewestSnapshot> =
+            published.filter_map(|text| serde_json::from_str(text).ok()).chain(in_bucket).collect();
+        snapshots.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.time));
+        snapshots
     }
 
     /// The leader's alerts. `None` without a webhook.

@@ -13,6 +13,8 @@ pub const LEDGER: &str = "naru-alerts";
 pub const LEDGER_KEY: &str = "ledger";
 /// Has a list of problems under the name of each member that has any.
 pub const MEMBER_PROBLEMS: &str = "naru-member-problems";
+/// Has the newest snapshot under the name of each member that has one in a directory.
+pub const MEMBER_SNAPSHOTS: &str = "naru-member-snapshots";
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub fn get(snapshot: &Snapshot, name: &str) -> Option<ConfigMap> {

@@ -12,7 +12,7 @@ use naru_health::{AlertName, Problem};
 use serde_json::json;
 
 use super::{
-    config_maps::{self, MEMBER_PROBLEMS},
+    config_maps::{self, MEMBER_PROBLEMS, MEMBER_SNAPSHOTS},
     webhook::CHECK_EVERY,
 };
 use crate::snapshots::ScheduledSnapshots;
@@ -31,13 +31,21 @@ pub(crate) struct MemberChecks {
 }
 
 impl MemberChecks {
-    /// Keeps the member's problems where the leader and `naru status` read them. Never returns.
+    /// Keeps the member's problems and its newest snapshot where the leader and `naru status` read them. Never returns.
     pub async fn publish(self: Arc<Self>, client: ApiClient) {
         loop {
             tokio::time::sleep(CHECK_EVERY).await;
             let problems = self.problems(Timestamp::now());
             let report = (!problems.is_empty()).then(|| json!(problems).to_string());
             config_maps::set(&client, MEMBER_PROBLEMS, &self.name, report).await;
+            let newest = self.snapshots.as_ref().and_then(|snapshots| snapshots.newest_in_directory());
+            config_maps::set(
+                &client,
+                MEMBER_SNAPSHOTS,
+                &self.name,
+                newest.map(|newest| json!(newest).to_string()),
+            )
+            .await;
         }
     }
 

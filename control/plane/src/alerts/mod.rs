@@ -19,5 +19,5 @@ pub use cluster::ClusterObjects;
 pub(crate) use leader::LeaderAlerts;
 pub(crate) use leaderless::report_missing_leader;
 pub(crate) use member::MemberChecks;
-pub(crate) use webhook::set_webhook;
 pub use webhook::{InvalidWebhookUrl, WebhookUrl};
+pub(crate) use webhook::{set_webhook, suspend_webhook};

@@ -19,6 +19,8 @@ use super::config_maps::{self, NAMESPACE};
 pub const CHECK_EVERY: Duration = Duration::from_secs(5);
 const SECRET: &str = "naru-alert-webhook";
 const URL_KEY: &str = "url";
+/// Has the URL from before a restore, which is not called.
+const ORIGINAL_URL_KEY: &str = "original-url";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The setting of the webhook: a URL, or the empty text for none.
@@ -33,6 +35,8 @@ pub struct InvalidWebhookUrl;
 pub struct Webhook {
     /// `None` if the Secret has been edited, and has no valid URL.
     url: Option<Url>,
+    /// Whether the cluster was restored, and has not been given a webhook since.
+    is_suspended: bool,
     pub revision: u64,
 }
 
@@ -40,6 +44,11 @@ pub struct Webhook {
 enum DeliveryError {
     #[error("the Secret {NAMESPACE}/{SECRET} has no valid {URL_KEY}")]
     Setting,
+    #[error(
+        "this cluster is restored from a snapshot, and does not call the original's webhook; start one server with \
+         --alert-webhook, with an empty value for none"
+    )]
+    Suspended,
     #[error("TLS cannot be set up: {0}")]
     Tls(#[from] naru_trust::TrustError),
     #[error("{}", root_cause(.0))]
@@ -73,10 +82,10 @@ impl Webhook {
     /// The setting as this member last knew it, also without a majority.
     pub fn stored(store: &Store) -> Option<Self> {
         let entry = store.snapshot().get(&Key::new("secrets", NAMESPACE, SECRET))?;
-        let url = entry.typed::<Secret>().ok().and_then(|secret| {
-            str::from_utf8(&secret.data.as_ref()?.get(URL_KEY)?.0).ok()?.parse::<WebhookUrl>().ok()?.0
-        });
-        Some(Self { url, revision: entry.revision.0 })
+        let data = entry.typed::<Secret>().ok().and_then(|secret| secret.data.clone()).unwrap_or_default();
+        let url =
+            data.get(URL_KEY).and_then(|url| str::from_utf8(&url.0).ok()?.parse::<WebhookUrl>().ok()?.0);
+        Some(Self { url, is_suspended: data.contains_key(ORIGINAL_URL_KEY), revision: entry.revision.0 })
     }
 
     /// Sends the notifications that are due, and records their outcomes. `own_url` is that of this member's API.
@@ -96,7 +105,8 @@ impl Webhook {
     }
 
     async fn post(&self, payload: Value) -> Result<(), DeliveryError> {
-        let url = self.url.clone().ok_or(DeliveryError::Setting)?;
+        let missing = if self.is_suspended { DeliveryError::Suspended } else { DeliveryError::Setting };
+        let url = self.url.clone().ok_or(missing)?;
         let client = naru_http_client::reqwest_builder(naru_trust::client_tls(&[])?.with_no_client_auth())
             // A redirect to a login page would count as a delivery.
             .redirect(Policy::none())
@@ -114,9 +124,20 @@ pub async fn set_webhook(client: &ApiClient, setting: &WebhookUrl) -> Result<(),
         (None, None) => Ok(()),
         (None, Some(_)) => client.delete::<Secret>(NAMESPACE, SECRET, Delete::default()).await,
         (Some(_), Some(stored)) if stored.url == setting.0 => Ok(()),
-        (Some(url), _) => {
-            let fields = json!({ "data": { URL_KEY: ByteString(url.as_str().into()) } });
-            config_maps::merge(client, "secrets", SECRET, fields).await
+        (Some(url), stored) => {
+            let mut data = json!({ URL_KEY: ByteString(url.as_str().into()) });
+            if stored.is_some() {
+                data[ORIGINAL_URL_KEY] = Value::Null;
+            }
+            config_maps::merge(client, "secrets", SECRET, json!({ "data": data })).await
         }
     }
+}
+
+/// Stops the calls of the webhook until it is set again. A restored cluster may be a rehearsal, whose alerts would be taken
+/// for the original's. The failing deliveries remind the administrator of a real restore.
+pub async fn suspend_webhook(client: &ApiClient) -> Result<(), ApiError> {
+    let Some(url) = Webhook::stored(client.store()).and_then(|stored| stored.url) else { return Ok(()) };
+    let data = json!({ URL_KEY: null, ORIGINAL_URL_KEY: ByteString(url.as_str().into()) });
+    config_maps::merge(client, "secrets", SECRET, json!({ "data": data })).await
 }

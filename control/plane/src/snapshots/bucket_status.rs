@@ -14,6 +14,8 @@ use naru_health::{
 use naru_store::Revision;
 use serde::{Deserialize, Serialize};
 
+use super::newest::{NewestSnapshot, SnapshotPlace};
+
 /// The time for which other members leave an upload to a member that has gone silent.
 pub const LEASE: Duration = Duration::from_mins(1);
 /// The interval at which a member checks whether another one's upload has finished.
@@ -107,6 +109,14 @@ impl BucketStatus {
             ));
         }
         problems
+    }
+
+    pub fn newest(&self) -> Option<NewestSnapshot> {
+        let uploads = self.schedules().filter_map(|(_, schedule)| Some((schedule.newest?, &schedule.bucket)));
+        uploads.max().map(|(time, bucket)| NewestSnapshot {
+            time,
+            place: SnapshotPlace::Bucket { bucket: bucket.clone() },
+        })
     }
 
     /// The ConfigMap that replaces `stored`.

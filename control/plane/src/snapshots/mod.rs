@@ -3,9 +3,10 @@
 mod bucket;
 mod bucket_status; // The members' shared state. Pure.
 mod directory;
+mod newest; // The snapshots that `naru status` names.
 mod volumes; // The backups of applications' volumes.
 
-use std::{sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
@@ -24,10 +25,12 @@ use prometheus_client::{
     registry::Registry,
 };
 use sha2::{Digest as _, Sha256};
+use tokio::time::Instant;
 
 use bucket::BucketSnapshots;
 pub use bucket_status::BucketStatus;
 use directory::DirectorySnapshots;
+pub use newest::{NewestSnapshot, SnapshotPlace};
 use volumes::VolumeSchedule;
 
 /// The longest sleep, so that a clock that is set or a suspended host delays no snapshot for long.
@@ -41,6 +44,12 @@ pub struct SnapshotSchedule {
     /// The number of snapshots to keep.
     pub retention: usize,
     pub destination: SnapshotDestination,
+    /// The time after the member's start in which it saves none in a directory.
+    pub start_delay: Duration,
+    /// Whether those in a directory keep to a share of its disk.
+    pub is_bounded: bool,
+    /// The configuration of encryption at rest, if those in a directory are encrypted like the store.
+    pub encryption: Option<PathBuf>,
 }
 
 /// A member's schedule, with its metrics.
@@ -113,6 +122,14 @@ impl ScheduledSnapshots {
         Some(AlertName::BackupFailing.of_host(&self.member).because(reason))
     }
 
+    /// The newest snapshot in this member's directory.
+    pub fn newest_in_directory(&self) -> Option<NewestSnapshot> {
+        let SnapshotDestination::Directory(dir) = &self.schedule.destination else { return None };
+        let time = Timestamp::from_second(self.newest.get()).ok().filter(|time| time.as_second() > 0)?;
+        let place = SnapshotPlace::Directory { server: self.member.clone(), path: dir.display().to_string() };
+        Some(NewestSnapshot { time, place })
+    }
+
     async fn run(self: Arc<Self>, state: Arc<ServerState>, client: ApiClient, recorder: Recorder) {
         let (mut saver, mut failures) = (self.saver(client), 0_u32);
         loop {
@@ -138,10 +155,17 @@ impl ScheduledSnapshots {
         let (member, cluster, newest) = (self.member.clone(), self.cluster.clone(), self.newest.clone());
         let (interval, retention) = (self.schedule.interval, self.schedule.retention);
         match self.schedule.destination.clone() {
-            SnapshotDestination::Directory(dir) => {
-                let prefix = format!("{member}-{cluster}");
-                Saver::Directory(Arc::new(DirectorySnapshots { dir, prefix, interval, retention, newest }))
-            }
+            SnapshotDestination::Directory(dir) => Saver::Directory(Arc::new(DirectorySnapshots {
+                dir,
+                prefix: format!("{member}-{cluster}"),
+                interval,
+                retention,
+                is_bounded: self.schedule.is_bounded,
+                not_before: Instant::now() + self.schedule.start_delay,
+                encryption: self.schedule.encryption.clone(),
+                keys: Mutex::default(),
+                newest,
+            })),
             SnapshotDestination::Bucket(bucket) => Saver::Bucket(Box::new(BucketSnapshots {
                 bucket,
                 client,

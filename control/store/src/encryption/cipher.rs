@@ -20,6 +20,8 @@ pub enum Provider {
         /// The text before the encrypted value: `k8s:enc:aesgcm:v1:key1:`.
         prefix: String,
         cipher: Cipher,
+        /// A secret that is derived from the key, and does not reveal it.
+        backup_secret: [u8; 32],
     },
 }
 
@@ -75,6 +77,13 @@ impl Provider {
         matches!(self, Self::Identity)
     }
 
+    pub fn backup_secret(&self) -> Option<[u8; 32]> {
+        match self {
+            Self::Identity => None,
+            Self::Key { backup_secret, .. } => Some(*backup_secret),
+        }
+    }
+
     /// Whether `stored` has the prefix of this provider and key.
     pub fn has_encrypted(&self, stored: &[u8]) -> bool {
         match self {
@@ -85,7 +94,7 @@ impl Provider {
 
     /// Encrypts `plain` for the object whose store key is `place`.
     pub fn encrypt<'a>(&self, place: &str, plain: &'a [u8]) -> Cow<'a, [u8]> {
-        let Self::Key { prefix, cipher } = self else { return Cow::Borrowed(plain) };
+        let Self::Key { prefix, cipher, .. } = self else { return Cow::Borrowed(plain) };
         let mut encrypted = prefix.clone().into_bytes();
         match cipher {
             Cipher::AesGcm(key) => {
@@ -129,7 +138,7 @@ impl Provider {
 
     /// Decrypts `stored`. `None` if it is damaged, or was encrypted with another key or for another object.
     pub fn open(&self, place: &str, stored: &[u8]) -> Option<Vec<u8>> {
-        let Self::Key { prefix, cipher } = self else { return None };
+        let Self::Key { prefix, cipher, .. } = self else { return None };
         let body = stored.strip_prefix(prefix.as_bytes())?;
         match cipher {
             Cipher::AesGcm(key) => {

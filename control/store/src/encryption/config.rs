@@ -17,6 +17,14 @@ pub struct Keyring {
     rules: Vec<Rule>,
 }
 
+/// Secrets for the encryption of backups, one for each key of the file.
+#[derive(Default)]
+pub struct BackupSecrets {
+    /// That of the first key with which the store writes; `None` if it encrypts nothing.
+    pub current: Option<[u8; 32]>,
+    pub all: Vec<[u8; 32]>,
+}
+
 struct Rule {
     /// Resources or patterns, as in the file: `secrets`, `pandas.example.com`, `*.apps`, `*.`, `*.*`.
     resources: Vec<String>,
@@ -120,6 +128,18 @@ impl Keyring {
             find(resource).or_else(|| (resource == crate::VALUES).then_some("secrets").and_then(find))?;
         // If several rules have the same pattern, their providers are used together.
         Some(self.rules.iter().filter(move |rule| rule.resources.iter().any(|listed| listed == pattern)))
+    }
+
+    pub fn backup_secrets(&self) -> BackupSecrets {
+        BackupSecrets {
+            current: self.rules.iter().find_map(|rule| rule.providers.first()?.backup_secret()),
+            all: self
+                .rules
+                .iter()
+                .flat_map(|rule| &rule.providers)
+                .filter_map(Provider::backup_secret)
+                .collect(),
+        }
     }
 
     /// A fingerprint of the resources and their write providers. It changes when data must be re-encrypted.
@@ -235,7 +255,9 @@ impl Keys {
             let digest = Sha256::new().chain_update(b"naru key mark").chain_update(&secret).finalize();
             let prefix = format!("k8s:enc:{kind}:v1:{}:", key.name);
             let mark = format!("{prefix}{}", hex::encode(&digest[..8]));
-            providers.push((Provider::Key { prefix, cipher }, mark));
+            let backup_secret =
+                Sha256::new().chain_update(b"naru backup key").chain_update(&secret).finalize().into();
+            providers.push((Provider::Key { prefix, cipher, backup_secret }, mark));
         }
         if providers.is_empty() {
             return Err(format!(".{kind}.keys: at least one key must be given"));

@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 
 use super::Key;
 use cipher::Provider;
-use config::Keyring;
+use config::{BackupSecrets, Keyring};
 
 pub use reencrypt::reencrypt_on_key_change;
 pub use values::ValueCipher;
@@ -102,6 +102,11 @@ impl Encryptor {
     /// A fingerprint of the current encryption settings of all resources; "" without encryption.
     pub fn fingerprint(&self) -> String {
         self.file.as_ref().map(|file| file.keyring.load().fingerprint()).unwrap_or_default()
+    }
+
+    /// The secrets with which a backup is as private as the store.
+    pub fn backup_secrets(&self) -> BackupSecrets {
+        self.file.as_ref().map(|file| file.keyring.load().backup_secrets()).unwrap_or_default()
     }
 
     /// Whether there is an encryption configuration file.

@@ -98,6 +98,9 @@ mod tests {
     #[test]
     fn false_is_the_default() {
         let labels = parse(&[(HANDLER_FIRST, "false"), (REUSE_INSTANCES, "false"), (INITIALIZE, "false")]);
-        assert_eq!(labels, Ok(ImageLabels { assets: None, reuse: Reuse::ByVersion, shares: true, initializes: false }));
+        assert_eq!(
+            labels,
+            Ok(ImageLabels { assets: None, reuse: Reuse::ByVersion, shares: true, initializes: false })
+        );
     }
 }

@@ -230,6 +230,7 @@ pub const SETTINGS: &[Setting] = &[
     own("naru.dev/allow-linux", CRI, &["a container"], "The container of a tenant's pod may have a Linux image."),
     own("naru.dev/kept-paths", CRI, &["a container"], "The mounts of an application's claim. An empty one gets the files of the image's `VOLUME`."),
     own("naru.dev/first-request", CRI, &["a container"], "The service gets one `GET /` before it is ready."),
+    own("naru.dev/call-chain-key", CRI, &["a container"], "The key that signs chains of calls."),
     own("naru.dev/strict-groups", CRI, &["a container"], "The image's supplementary groups are ignored."),
     own("naru.dev/image-sub-path", CRI, &["a mount"], "The `subPath` of an image volume."),
     own("naru.dev/pod-resources", CRI, &["a resize"], "The limits of the whole pod."),

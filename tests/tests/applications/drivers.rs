@@ -209,7 +209,7 @@ async fn drivers_of_javascript_and_python_reach_their_servers_with_and_without_t
     let dir = servers.project("Python", "python", "guide.py");
     let site = servers.check(&dir).await;
     for client in ["urllib", "requests", "httpx", "httpx-async"] {
-        check_client(&site, &format!("/chain/{client}")).await;
+        check_client(&servers.cluster, &site, &format!("/chain/{client}")).await;
     }
     servers.rejects_password(&dir, "REDIS_URL", "redis://:mistyped@redis");
     servers.rejects_password(

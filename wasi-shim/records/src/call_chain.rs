@@ -3,6 +3,9 @@
 //! The chain travels in a header, which guests neither see nor set: a random ID, and then the host of each call. Any URL may
 //! lead back to a gateway, so servers outside the cluster get the header too. A host is therefore written as a hash, and by
 //! name only once the chain has returned to it.
+//!
+//! Any client can send the header, and with a long chain it would make the application's own calls fail. So the ID is followed by
+//! a signature, with a key that all containers of a cluster have.
 
 use std::{
     fmt,
@@ -11,6 +14,7 @@ use std::{
 };
 
 use http::{HeaderMap, HeaderName, HeaderValue};
+use ring::hmac;
 
 /// The header's name.
 pub const CALL_CHAIN: HeaderName = HeaderName::from_static("naru-call-chain");
@@ -39,13 +43,32 @@ impl CallChain {
         Self { id: rand::random(), hosts: None }
     }
 
-    /// `None` if the header is missing or invalid.
+    /// Removes the header unless it was signed with `key`.
+    pub fn remove_forged(headers: &mut HeaderMap, key: &str) {
+        let Some(value) = headers.get(CALL_CHAIN) else { return };
+        let is_signed = |(chain, signature): (Self, u64)| signature == chain.signature(key);
+        if !Self::parse(value).is_some_and(is_signed) {
+            headers.remove(CALL_CHAIN);
+        }
+    }
+
+    /// `None` if the header is missing or invalid. Its signature is left to [`Self::remove_forged`].
     pub fn from_headers(headers: &HeaderMap) -> Option<Self> {
-        let (id, hosts) = headers.get(CALL_CHAIN)?.to_str().ok()?.split_once(' ')?;
-        let id = u64::from_str_radix(id, 16).ok()?;
+        Self::parse(headers.get(CALL_CHAIN)?).map(|(chain, _)| chain)
+    }
+
+    /// The chain in a header, and its signature.
+    fn parse(value: &HeaderValue) -> Option<(Self, u64)> {
+        let (head, hosts) = value.to_str().ok()?.split_once(' ')?;
+        let (id, signature) = head.split_once('.')?;
+        let (id, signature) = (u64::from_str_radix(id, 16).ok()?, u64::from_str_radix(signature, 16).ok()?);
         // A client on a socket can send one call too many, which its receiver refuses.
         let is_valid = |(index, host): (usize, &str)| index <= Self::MAX_DEPTH && host.len() <= MAX_HOST;
-        hosts.split(' ').enumerate().all(is_valid).then(|| Self { id, hosts: Some(hosts.into()) })
+        hosts
+            .split(' ')
+            .enumerate()
+            .all(is_valid)
+            .then(|| (Self { id, hosts: Some(hosts.into()) }, signature))
     }
 
     /// This chain, followed by a call to `host`.
@@ -63,9 +86,19 @@ impl CallChain {
         Self { id: self.id, hosts: Some(hosts.into()) }
     }
 
-    pub fn header_value(&self) -> HeaderValue {
-        let text = format!("{:x} {}", self.id, self.hosts.as_deref().unwrap_or_default());
-        HeaderValue::try_from(text).expect("the hosts are printable ASCII")
+    /// The header, signed with `key`.
+    pub fn header_value(&self, key: &str) -> HeaderValue {
+        let (signature, hosts) = (self.signature(key), self.hosts.as_deref().unwrap_or_default());
+        HeaderValue::try_from(format!("{:x}.{signature:x} {hosts}", self.id))
+            .expect("the hosts are printable ASCII")
+    }
+
+    /// The start of an HMAC. As a number, it is compared in constant time.
+    fn signature(&self, key: &str) -> u64 {
+        let mut context = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes()));
+        context.update(&self.id.to_be_bytes());
+        context.update(self.hosts.as_deref().unwrap_or_default().as_bytes());
+        u64::from_be_bytes(*context.sign().as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
     }
 
     /// All calls that result from one client's request have the same ID.
@@ -111,13 +144,33 @@ impl fmt::Display for CallChain {
 mod tests {
     use super::*;
 
+    const KEY: &str = "the cluster's";
+
     fn parse(value: HeaderValue) -> Option<CallChain> {
         CallChain::from_headers(&HeaderMap::from_iter([(CALL_CHAIN, value)]))
     }
 
+    #[test]
+    fn only_a_header_with_the_signature_of_its_whole_chain_stays() {
+        let chain = after("a b");
+        let signed = chain.header_value(KEY).to_str().unwrap().to_owned();
+        let (_, signed_hosts) = signed.split_once('.').unwrap();
+        for (value, stays) in [
+            (signed.clone(), true),
+            (format!("{signed} c"), false),
+            (format!("{:x}.{signed_hosts}", chain.id ^ 1), false),
+            (chain.header_value("another").to_str().unwrap().to_owned(), false),
+            ("7 a a a a".into(), false),
+        ] {
+            let mut headers = HeaderMap::from_iter([(CALL_CHAIN, value.parse().unwrap())]);
+            CallChain::remove_forged(&mut headers, KEY);
+            assert_eq!(headers.contains_key(CALL_CHAIN), stays, "{value}");
+        }
+    }
+
     /// The chain as it arrives after calls to `hosts`.
     fn after(hosts: &str) -> CallChain {
-        let call = |chain: CallChain, host| parse(chain.with_call(host).header_value()).unwrap();
+        let call = |chain: CallChain, host| parse(chain.with_call(host).header_value(KEY)).unwrap();
         hosts.split_whitespace().fold(CallChain::begin(), call)
     }
 
@@ -128,7 +181,7 @@ mod tests {
         let chain = after(&format!("front {cycles} cart STOCK"));
         assert!(chain.is_too_deep());
         assert_eq!(chain.to_string(), "stock -> price -> cart -> stock");
-        assert!(!chain.header_value().to_str().unwrap().contains("front"));
+        assert!(!chain.header_value(KEY).to_str().unwrap().contains("front"));
     }
 
     #[test]
@@ -153,12 +206,13 @@ mod tests {
 
     #[test]
     fn invalid_headers_are_ignored_and_no_host_makes_one() {
-        for invalid in ["7".into(), "x a".into(), "7".to_owned() + &" a".repeat(34), format!("7 {:a<65}", "")]
+        for invalid in
+            ["7.1".into(), "x.1 a".into(), "7.1".to_owned() + &" a".repeat(34), format!("7.1 {:a<65}", "")]
         {
             assert_eq!(parse(invalid.parse().unwrap()), None, "{invalid}");
         }
         let host = "a é\n".repeat(100);
         let chain = CallChain::begin().with_call(&host).with_call(&host);
-        assert_eq!(parse(chain.header_value()).unwrap().hosts().count(), 2);
+        assert_eq!(parse(chain.header_value(KEY)).unwrap().hosts().count(), 2);
     }
 }

@@ -58,6 +58,8 @@ pub struct ContainerSettings {
     pub manifest_bytes: u64,
     /// The tokens with which a gateway may name a request's client, one for each port. Empty for a plain component.
     pub gateway_tokens: HashSet<String>,
+    /// The key with which all containers of the cluster sign their chains of calls.
+    pub call_chain_key: Secret,
     /// Whether a plain component's command is run, also if it exports a handler.
     pub is_task: bool,
 }

@@ -86,6 +86,12 @@ impl Services {
         let _ = self.synced.subscribe().wait_for(|synced| *synced).await; // The sender lives as long as `self`.
     }
 
+    /// The UID of the API server's Service. All nodes have it before they start a container, so it serves as a key that
+    /// nobody has to distribute, and that only the cluster's users can read.
+    pub fn api_uid(&self) -> Option<String> {
+        self.by_key.read().get(&("default".into(), "kubernetes".into()))?.metadata.uid.clone()
+    }
+
     /// The Service environment variables of a container: for the API server and, with `with_links`, for the namespace's
     /// Services.
     pub fn environment(&self, namespace: &str, with_links: bool) -> BTreeMap<String, String> {

@@ -85,6 +85,7 @@ impl BackendMounts {
             messaging: Default::default(),
             manifest_bytes: 0,
             gateway_tokens: Default::default(),
+            call_chain_key: Default::default(),
             key_value_stores: stores.map(|(label, name)| (label, KeyValueStore::Cluster { name })).collect(),
             application_store: options.key_value_store,
             blob_store: match options.blobs {

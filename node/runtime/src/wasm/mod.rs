@@ -57,10 +57,10 @@ use naru_files::DiskUsage;
 use naru_model::pod::SPIN_HANDLERS;
 use naru_network::{Network, gateway_token};
 use naru_oci_fallback::{ASSETS_LABEL, Image, ImageFiles, ImageKind, ImageStore, WasmLayout};
-use naru_protocol::{WASM_OPTIONS, WasmOptions};
+use naru_protocol::{CALL_CHAIN_KEY, WASM_OPTIONS, WasmOptions};
 use naru_shares::Pool;
 use naru_wasi_shim::{ComponentSpec, Engine, Limits, Module, Program, Reuse};
-use naru_wasm_settings::{AssetSettings, ContainerSettings, HttpTarget, HttpTrigger, Triggers};
+use naru_wasm_settings::{AssetSettings, ContainerSettings, HttpTarget, HttpTrigger, Secret, Triggers};
 use on_demand::Placement;
 use outgoing::{Outgoing, Proxies, Trust};
 use parking_lot::Mutex;
@@ -512,12 +512,20 @@ impl Backend for Wasm {
         };
         let spin_ports = http_ports.iter().filter(|_| triggers.is_some());
         let gateway_tokens = spin_ports.filter_map(|port| gateway_token(&host.pod.uid, *port)).collect();
+        let call_chain_key = config.annotations.get(CALL_CHAIN_KEY).map(Secret::new).unwrap_or_default();
         let read = blocking(move || {
             let _turn = turn;
             let settings = backend_mounts.settings(options, application.as_deref(), &own_dir, &*events);
             settings.map(|settings| {
                 (
-                    ContainerSettings { messaging, assets, manifest_bytes, gateway_tokens, ..settings },
+                    ContainerSettings {
+                        messaging,
+                        assets,
+                        manifest_bytes,
+                        gateway_tokens,
+                        call_chain_key,
+                        ..settings
+                    },
                     backend_mounts,
                 )
             })

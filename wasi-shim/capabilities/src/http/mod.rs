@@ -173,7 +173,8 @@ pub async fn send_request(
     let depth = scope.0.as_ref().map_or(0, |record| record.depth()).saturating_add(1);
     let call = scope.0.clone().map(|record| begin_span(record, &request));
     let span = call.as_ref().map(|call| call.span.id);
-    let response = match propagate(scope.call_context(), span, uri.host().unwrap_or(SELF), &mut request) {
+    let host = uri.host().unwrap_or(SELF);
+    let response = match propagate(environment, scope.call_context(), span, host, &mut request) {
         Ok(()) => route_counted(environment, depth, request).await,
         Err(error) => Err(error),
     };

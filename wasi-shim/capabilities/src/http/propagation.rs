@@ -4,7 +4,7 @@
 
 use http::{HeaderName, HeaderValue, Request};
 use naru_records::{CALL_CHAIN, CallChain, CallContext, SpanId};
-use naru_wasm_engine::{CallLoop, Guest, NetworkError, RequestScope};
+use naru_wasm_engine::{CallLoop, Environment, Guest, NetworkError, RequestScope};
 use wasmtime::component::{Linker, WasmStr};
 
 /// Maximum length of a guest's own `traceparent`, in bytes.
@@ -15,13 +15,15 @@ const MAX_TRACEPARENT: usize = 256;
 /// # Errors
 /// The chain has become too deep, or the request has no space for another header.
 pub fn propagate<B>(
+    environment: &Environment,
     context: Option<&CallContext>,
     span: Option<SpanId>,
     host: &str,
     request: &mut Request<B>,
 ) -> Result<(), NetworkError> {
     let chain = context.map_or_else(CallChain::begin, |context| context.chain.clone()).with_call(host);
-    let inserted = request.headers_mut().try_insert(CALL_CHAIN, chain.header_value());
+    let header = chain.header_value(environment.context.settings.call_chain_key.expose());
+    let inserted = request.headers_mut().try_insert(CALL_CHAIN, header);
     inserted.map_err(|_| NetworkError::Other("the request has too many headers".into()))?;
     if let Some(context) = context {
         context.propagate_trace(span, request);
@@ -34,12 +36,18 @@ pub fn link(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
         "headers",
         |mut store, (host, traceparent): (WasmStr, WasmStr)| {
             let scope = RequestScope::of(&mut store);
-            Ok((headers(scope.call_context(), &host.to_str(&store)?, &traceparent.to_str(&store)?),))
+            let (host, traceparent) = (host.to_str(&store)?, traceparent.to_str(&store)?);
+            Ok((headers(store.data().environment(), scope.call_context(), &host, &traceparent),))
         },
     )
 }
 
-fn headers(context: Option<&CallContext>, host: &str, traceparent: &str) -> Vec<(String, Vec<u8>)> {
+fn headers(
+    environment: &Environment,
+    context: Option<&CallContext>,
+    host: &str,
+    traceparent: &str,
+) -> Vec<(String, Vec<u8>)> {
     let mut request = Request::new(());
     if (1..=MAX_TRACEPARENT).contains(&traceparent.len())
         && let Ok(value) = HeaderValue::from_str(traceparent)
@@ -47,6 +55,6 @@ fn headers(context: Option<&CallContext>, host: &str, traceparent: &str) -> Vec<
         request.headers_mut().insert(HeaderName::from_static("traceparent"), value);
     }
     // The header of a chain that is too deep is set nevertheless, so its receiver refuses the request.
-    let _ = propagate(context, None, host, &mut request);
+    let _ = propagate(environment, context, None, host, &mut request);
     request.headers().iter().map(|(name, value)| (name.to_string(), value.as_bytes().to_vec())).collect()
 }

@@ -45,7 +45,7 @@ impl CallLoops {
             (chain.requests, chain.last_seen) = (chain.requests.saturating_add(1), now);
             return chain.requests;
         }
-        // Clients can invent chains, so a full list must neither refuse requests nor forget the largest loops.
+        // Clients can begin any number of chains, so a full list must neither refuse requests nor forget the largest loops.
         let new = ChainCount { id, requests: 1, last_seen: now };
         if chains.len() < MAX_CHAINS {
             chains.push(new);

@@ -12,7 +12,7 @@ use http::{Request, Response, StatusCode};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use naru_connections::BodyWith;
-use naru_records::{CALL_CHAIN, DELIVERY_TOKEN, is_reserved_path, take_client_header};
+use naru_records::{CALL_CHAIN, CallChain, DELIVERY_TOKEN, is_reserved_path, take_client_header};
 use naru_wasm_engine::{
     Admission, Application, HttpBody, ModuleKind, NetworkError, NoInstance, RequestEnd, RequestEvent,
 };
@@ -142,6 +142,10 @@ impl HttpServer {
                 target = Target::Refused(StatusCode::NOT_FOUND, "paths below /.naru are only for queues");
             }
         }
+        CallChain::remove_forged(
+            request.headers_mut(),
+            self.container.context.settings.call_chain_key.expose(),
+        );
         self.requests.fetch_add(1, Relaxed);
         let (began, in_flight) = (Instant::now(), InFlight::new(client.clone(), &request));
         let (counter, record) = (in_flight.counter, in_flight.record.clone());

@@ -298,6 +298,9 @@ impl Worker {
         if let Some(bytes) = self.context.tenants.image_bytes(&self.pod.identity.namespace) {
             config.annotations.insert(naru_model::tenant::IMAGE_BYTES.into(), bytes.to_string());
         }
+        if let Some(key) = self.context.network.services.api_uid() {
+            config.annotations.insert(naru_protocol::CALL_CHAIN_KEY.into(), key);
+        }
         if uses_linux_permission {
             config.annotations.insert(naru_model::tenant::ALLOW_LINUX.into(), "true".into());
         }

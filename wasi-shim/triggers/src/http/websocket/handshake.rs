@@ -64,7 +64,7 @@ impl Handshake {
             }
         };
         request.headers_mut().remove(header::CONTENT_LENGTH);
-        // A forged chain would get an instance of its own, and there are few for sockets.
+        // A long chain would get an instance of its own, and there are few for sockets.
         request.headers_mut().remove(CALL_CHAIN);
         let max_message =
             request.headers_mut().remove(MAX_MESSAGE_HEADER).and_then(|max| max.to_str().ok()?.parse().ok());

@@ -156,7 +156,7 @@ fn bad_input_is_explained() {
         ("source = 'top.txt'", "not a WebAssembly file"),
         ("source = '../target/web.wasm'\nfiles = ['dist/**/*']", "name dist, which does not exist"),
         ("source = '../target/web.wasm'\nfiles = ['../*']", "leaves its directory"),
-        ("source = '../target/web.wasm'\ndependencies.auth = '<1'", "cannot choose a version of auth"),
+        ("source = '../target/web.wasm'\ndependencies.auth = '<1'", "highest version of auth"),
     ] {
         let error = load(&spin_dir(component), "app").err().unwrap();
         assert!(error.contains(expected), "{error}");

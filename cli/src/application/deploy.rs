@@ -136,6 +136,9 @@ async fn build_and_write(args: &DeployArgs, mut source: Source) -> anyhow::Resul
         eprintln!("naru: {}", output::printable(&note, &[]));
     }
     super::secret::warn_of_unchecked_passwords(&plan.application, &plan.secrets);
+    let Plan { application, migrations, secrets, .. } = &plan;
+    schema::check_wanted(api.as_ref(), application, migrations.as_ref(), secrets, source.project(), args)
+        .await?;
     let Some((cluster, api)) = cluster.zip(api).filter(|_| !args.dry_run) else {
         return plan.print(args.output).map(|()| None);
     };

@@ -53,7 +53,7 @@ pub struct StopArgs {
 
 #[derive(Debug, Args)]
 pub struct LossArgs {
-    /// Do not prompt for a confirmation if the pods would lose an SQLite database that is outside a volume.
+    /// Do not prompt for a confirmation if the pods would lose files that are outside a volume.
     #[arg(short, long)]
     pub yes: bool,
 }

@@ -328,13 +328,16 @@ async fn a_named_directory_is_kept_beside_databases_and_after_a_deletion() {
 }
 
 #[tokio::test]
-async fn an_image_gets_no_claim_for_its_blobs_and_a_warning_if_it_cannot_be_read() {
+async fn an_image_gets_no_claim_for_its_blobs_and_is_refused_if_it_cannot_be_read() {
     let shop = Fixture::start();
     shop.cluster.import(&guest("wasmcloud"), "blobs:v1");
     let plan = |image| shop.cluster.naru(&["deploy", image, "--dry-run", "-o", "yaml"]).ok();
     assert!(plan("blobs:v1").contains("program: Stateless") && !plan("blobs:v1").contains("storage:"));
-    let tenant_output = shop.naru("deploy blobs:v1 --dry-run -o yaml");
-    assert!(tenant_output.stderr.contains("cannot tell whether the image stores data"), "{tenant_output:?}");
+    let refusal = shop.naru("deploy blobs:v1").refused();
+    assert!(
+        refusal.contains("you may not read the cluster's images") && refusal.contains("--no-storage"),
+        "{refusal}"
+    );
 }
 
 #[tokio::test]

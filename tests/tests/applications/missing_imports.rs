@@ -58,6 +58,6 @@ async fn each_component_of_a_stored_or_pushed_image_is_checked() {
         "shop: the component chat imports llm-infer, and the component mail imports acme-mail, which";
     assert!(refused.contains(expected), "{refused}");
 
-    let unread = plan(&format!("{}/absent:v1", registry.address));
-    assert!(unread.code == 0 && unread.stderr.contains("warning: cannot check the imports"), "{unread:?}");
+    let refused = plan(&format!("{}/absent:v1", registry.address)).refused();
+    assert!(refused.contains("cannot read the image of absent"), "{refused}");
 }

@@ -46,10 +46,11 @@ pub fn check(merged: &mut Merged, inputs: &Inputs, target: &Target<'_>) -> anyho
             )),
         }
     }
-    let (used, unused): (Vec<&str>, Vec<&str>) = waivers
-        .iter()
-        .map(String::as_str)
-        .partition(|waiver| is_binding(waiver) || imports.iter().any(|(_, name)| waives(waiver, name)));
+    // Those are for `Inputs::check_libraries`.
+    let is_library = |name: &str| inputs.is_server && name.contains(".so");
+    let (used, unused): (Vec<&str>, Vec<&str>) = waivers.iter().map(String::as_str).partition(|waiver| {
+        is_binding(waiver) || is_library(waiver) || imports.iter().any(|(_, name)| waives(waiver, name))
+    });
     let (waived, refused): (Vec<Import<'_>>, Vec<Import<'_>>) =
         imports.into_iter().partition(|(_, name)| used.iter().any(|waiver| waives(waiver, name)));
     let is_complete = components.iter().all(|component| component.imports.is_some());

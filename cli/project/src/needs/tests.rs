@@ -522,6 +522,15 @@ fn a_left_over_claim_is_used_again_with_its_size() {
 }
 
 #[test]
+fn a_tcp_server_without_a_volume_is_refused_until_its_storage_is_settled() {
+    linux(&[]).check_refused(None, "--expose tcp", "would lose its files");
+    for flags in ["--expose tcp --no-storage", "--expose tcp --storage-path /data"] {
+        linux(&[]).deploy(None, flags).unwrap();
+    }
+    linux(&["/data"]).deploy(None, "--expose tcp").unwrap();
+}
+
+#[test]
 fn an_unread_image_is_refused_until_its_storage_is_settled() {
     let mut db = Fixture::new(DataUse::Unknown { reason: "denied".into() });
     db.check_refused(None, "", "cannot read the image of web (denied)");

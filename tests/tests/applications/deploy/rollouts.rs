@@ -114,7 +114,7 @@ async fn a_version_keeps_its_image_when_its_tag_moves() {
         shop.cluster.naru(&["image", "import", &file, "--name", "moving:latest"]).ok();
     };
     import("hello");
-    let url = shop.url("deploy moving:latest --env GREETING=first");
+    let url = shop.url("deploy moving:latest --no-storage --env GREETING=first");
     import("worker");
     shop.url("deploy @hello --name moving --env GREETING=second");
     shop.url("rollback moving");

@@ -1,4 +1,4 @@
-//! SQLite databases in files, inside and outside a volume.
+//! Files and SQLite databases, inside and outside a volume.
 
 use naru_tests::{Cluster, CommandOutput, eventually};
 
@@ -35,6 +35,13 @@ pub async fn check_loss_needs_confirmation(
 ) {
     const WARNING: &str = "the SQLite database /tmp/orders outside a volume";
     let naru = |args: &[&str]| cluster.naru(&[args, &["--app", name]].concat());
+    // No periodic search has seen this file yet.
+    exec(cluster, name, "with open('/app/notes.json', 'w') as file: file.write('text')").ok();
+    let refusal = naru(&["restart"]).refused();
+    assert!(
+        refusal.contains("/app/notes.json outside a volume") && refusal.contains("add --yes"),
+        "{refusal}"
+    );
     exec(cluster, name, "sqlite3.connect('/tmp/orders').execute('CREATE TABLE t (a)')").ok();
     eventually("the status names the database", async || {
         let status = naru(&["status"]).ok();

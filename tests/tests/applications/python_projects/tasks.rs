@@ -37,6 +37,8 @@ async fn tasks_and_releases_run_once_with_the_applications_secrets_and_data() {
     assert!(task(&["flask", "routes"]).ok().contains("/settings"));
     assert_eq!(task(&["sh"]).code, 127);
     task(&["python", "-c", LARGE]).ok();
+    // At once, and more than the logs of other pods keep.
+    assert_eq!(task(&["python", "-c", "print(('x' * 9999 + '\\n') * 3500, end='')"]).ok().len(), 35_000_000);
 
     project.write("naru.toml", "release = 'python -m record 3'");
     let refusal = project.deploy(&["--no-build"]).refused();

@@ -250,7 +250,7 @@ async fn data_and_logs_outlive_the_pods() {
     let url =
         shop.url(&format!("{deploy} --replicas 2 --idle-timeout 1s --migrations {}", migrations.display()));
     let write = "sqlite | open | default\nsqlite | query | INSERT INTO notes VALUES ('kept')\n\
-        kv | default | set | key | kept\nprint | written";
+        kv | default | set | key | kept\nprint | written\x1b[2J\u{202e}";
     call(&url, write).await;
 
     shop.url("deploy @hello --env GREETING=neighbour --idle-timeout 1s --scale-to-zero");
@@ -262,7 +262,7 @@ async fn data_and_logs_outlive_the_pods() {
         status.contains("notes: the cluster's stores have its key-value data and SQLite databases"),
         "{status}"
     );
-    assert_eq!(shop.naru("logs notes --tail 1").ok(), "[v1] written\n");
+    assert_eq!(shop.naru("logs notes --tail 1").ok(), "[v1] written\\u{1b}[2J\\u{202e}\n");
 
     assert!(shop.naru("delete notes").ok().contains("kept its key-value store and SQLite databases"));
     assert_eq!(shop.status("notes")[0]["state"], "deleted");

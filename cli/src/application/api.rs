@@ -21,6 +21,7 @@ use kube::{
 use naru_application::{
     Application,
     names::{ApplicationName, REVERTED},
+    secrets::{DeployedImages, Withheld},
     task,
     volume::{CLAIM_DELETING, VolumeLock},
 };
@@ -179,11 +180,13 @@ impl ApplicationApi {
         bail!("cannot write the application {name}, because others keep changing it")
     }
 
-    /// Sets and removes secrets. Returns the resource version of their Secret, if there is one.
+    /// Sets and removes secrets. Returns the resource version of their Secret, if there is one. `images` are
+    /// those of a deployment.
     pub async fn change_secrets(
         &self,
         set: &BTreeMap<String, String>,
         remove: &[String],
+        images: Option<&DeployedImages>,
     ) -> anyhow::Result<Option<String>> {
         self.check_claim_not_deleting().await?;
         let (api, name, params) =
@@ -198,10 +201,18 @@ impl ApplicationApi {
             let mut data = old_data.clone();
             data.retain(|key, _| !remove.contains(key));
             data.extend(set.iter().map(|(key, value)| (key.clone(), ByteString(value.clone().into_bytes()))));
-            if data == old_data {
+            let mut withheld = Withheld::of(&old);
+            if let Some(images) = images {
+                for key in set.keys() {
+                    withheld.record(key, !old_data.contains_key(key), images);
+                }
+            }
+            let is_same_data = data == old_data;
+            let mut new = Secret { data: Some(data), ..old.clone() };
+            withheld.store(&mut new);
+            if is_same_data && new.metadata == old.metadata {
                 return Ok(old.metadata.resource_version);
             }
-            let new = Secret { data: Some(data), ..old };
             let written = match new.metadata.uid {
                 None => retry(|| api.create(&params, &new)).await,
                 Some(_) => retry(|| api.replace(&name, &params, &new)).await,

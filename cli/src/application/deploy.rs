@@ -130,7 +130,7 @@ async fn build_and_write(args: &DeployArgs, mut source: Source) -> anyhow::Resul
     let target = Target { name: &name, image: reference, data_use: &data_use, existing: Some(&existing) };
     let needs = Needs::derive(&inputs, &target)?;
     let notes = needs.notes.clone();
-    let old_spec = existing.application.as_ref().map(|current| current.spec.clone());
+    let before = existing.application.clone();
     let plan = Plan::new(&name, existing.application, needs, args, commit)?;
     for note in notes {
         eprintln!("naru: {}", output::printable(&note, &[]));
@@ -149,7 +149,9 @@ async fn build_and_write(args: &DeployArgs, mut source: Source) -> anyhow::Resul
         super::volume::check_schedule(&cluster, &name).await?;
     }
     let is_new = plan.application.metadata.uid.is_none();
-    if !is_new && (names_secrets || old_spec.as_ref() != Some(&plan.application.spec)) {
+    if !is_new
+        && (names_secrets || before.as_ref().map(|before| &before.spec) != Some(&plan.application.spec))
+    {
         let accepted = match (args.loss.yes, inputs.declines_storage()) {
             (true, _) => AcceptedLoss::All,
             (false, true) => AcceptedLoss::PlainFiles,
@@ -164,9 +166,13 @@ async fn build_and_write(args: &DeployArgs, mut source: Source) -> anyhow::Resul
     if let Some(migrations) = &plan.migrations {
         create_migrations(&api, migrations).await?;
     }
+    let images = super::secret::deployed_images(before.as_ref(), &plan.application, &plan.secrets, &data_use);
     // A deployment that names no secret promises nothing about them.
-    let secrets_version =
-        if names_secrets { api.change_secrets(&plan.secrets, &plan.removed_secrets).await? } else { None };
+    let secrets_version = if names_secrets {
+        api.change_secrets(&plan.secrets, &plan.removed_secrets, Some(&images)).await?
+    } else {
+        None
+    };
     if is_new {
         super::older_stores::record(&api).await?;
     }

@@ -5,10 +5,16 @@ use std::{collections::BTreeMap, time::Duration};
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::apps::v1::Deployment;
 use kube::api::ListParams;
-use naru_application::{Application, ProgramKind, VersionRecord, conditions::SECRETS_FAILED, names::PROJECT};
+use naru_application::{
+    Application, ProgramKind, VersionRecord,
+    conditions::SECRETS_FAILED,
+    names::{FILE_KEYS, PROJECT, RUNTIME_CONFIG_KEY},
+    secrets::{DeployedImages, SCOPED},
+};
 use naru_model::Object as _;
 use naru_project::{
-    EnvironmentArgs, NATS_URL, check_variables_are_read, claim_secrets, default_application_name, recorded,
+    DataUse, EnvironmentArgs, NATS_URL, check_variables_are_read, claim_secrets, default_application_name,
+    recorded,
 };
 use tokio::time::Instant;
 
@@ -77,6 +83,28 @@ async fn check_is_upcoming(api: &ApplicationApi, target: &TargetArgs) -> anyhow:
     )
 }
 
+/// The images that decide which versions get the `secrets` of a deployment. `current` is the application before it.
+pub fn deployed_images(
+    current: Option<&Application>,
+    wanted: &Application,
+    secrets: &BTreeMap<String, String>,
+    data_use: &DataUse,
+) -> DeployedImages {
+    let history = current.into_iter().flat_map(|current| &current.status).flat_map(|status| &status.history);
+    let versions = history.map(|record| &record.version).chain(current.map(|current| &current.spec.version));
+    // Spin's manifest is not read here, so each of its secrets counts.
+    let (is_spin, file_keys) =
+        (matches!(data_use, DataUse::Wasm { is_spin: true, .. }), recorded(wanted, FILE_KEYS));
+    let is_restricted = |key: &&String| {
+        *key != RUNTIME_CONFIG_KEY && (is_spin || file_keys.contains(&format!("{SCOPED}{key}")))
+    };
+    DeployedImages {
+        new: wanted.spec.version.image.clone(),
+        older: versions.map(|version| version.image.clone()).collect(),
+        restricted_keys: secrets.keys().filter(is_restricted).cloned().collect(),
+    }
+}
+
 /// Warns of passwords that no node tries, unless a health check may do so.
 pub fn warn_of_unchecked_passwords(application: &Application, secrets: &BTreeMap<String, String>) {
     let version = &application.spec.version;
@@ -140,7 +168,7 @@ async fn change(
     {
         *current = api.write(current).await?;
     }
-    let secrets_version = api.change_secrets(set, remove).await?;
+    let secrets_version = api.change_secrets(set, remove, None).await?;
     let Some(application) = application else {
         eprintln!(
             "naru: {name} is not deployed in this namespace yet: its first version will have the secrets"

@@ -181,6 +181,7 @@ pub const SETTINGS: &[Setting] = &[
     own("deploy.naru.dev/program", Field::Annotation, POD, "The kind of an application's program."),
     own("deploy.naru.dev/restarted-at", Field::Annotation, POD, "The field `restartedAt` of the pod's version."),
     own("deploy.naru.dev/secrets", Field::Annotation, POD, "A salted hash of the application's secrets, so that new values make new pods."),
+    own("deploy.naru.dev/withheld-from", Field::Annotation, &["Secret"], "For secrets of an application, the older images that do not get them."),
     own("deploy.naru.dev/serves", Field::Other("readiness gate"), POD, "Never true, so the pod of a task gets no traffic."),
     own("deploy.naru.dev/version", Field::Annotation, &["Deployment", "ReplicaSet", "Pod"], "The number of the application's version, for its log lines."),
     own("deploy.naru.dev/template", Field::Annotation, DEPLOYMENT, "The generation in which an application's controller wrote the pod template, and its hash."),

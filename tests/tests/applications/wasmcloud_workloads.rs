@@ -117,6 +117,8 @@ dev:
   volumes: [{host_path: data, guest_path: /data}]
   components:
     - {name: worker, file: ../worker.wasm, config: {subscriptions: tasks, mode: own}, environment: {secretFrom: [keys]}}";
+    let without_secret = config.replace(", environment: {secretFrom: [keys]}", "");
+    namespace.naru(&["deploy", &project(&namespace, "messenger", &without_secret)]).ok();
     let shop = at(&namespace.naru(&["deploy", &project(&namespace, "messenger", config)]).ok());
     shop.check(&[
         ("config | mode", "shared"),
@@ -127,4 +129,9 @@ dev:
         ("request | tasks | 60000 | read | /data/note", "kept"),
     ])
     .await;
+
+    // The older version does not know for whom the secret is.
+    namespace.naru(&["rollback", "shop"]).ok();
+    shop.eventually("request | tasks | 60000 | env | TOKEN", "none").await;
+    shop.check(&[("env | TOKEN", "none")]).await;
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
-use naru_application::{Application, names::FILE_KEYS};
+use naru_application::{Application, names::FILE_KEYS, secrets::SCOPED};
 use naru_wasm_spin::NATS_URL;
 
 use super::{
@@ -14,8 +14,6 @@ use crate::{program::DataUse, project::is_local_url};
 
 /// Among the recorded [`FILE_KEYS`], the prefix of a secret whose value is from the configuration.
 const CONFIGURED: &str = "secret.";
-/// The same for a secret that only some components see.
-const SCOPED: &str = "component-secret.";
 
 /// Fails if a value or the server is missing. `secrets` are those to set.
 pub fn check(

@@ -16,6 +16,7 @@ use naru_application::{
     conditions::{PROGRESSING, READY, REFUSED, WRITE_FAILED},
     image,
     names::{ApplicationName, Track},
+    secrets::Withheld,
     volume::VolumeLock,
 };
 use naru_model::{
@@ -157,7 +158,9 @@ impl<'a> Inputs<'a> {
 
     /// The pod template of the record's version, with the current secrets, and with the digest for its tag if that is known.
     pub fn template(&self, record: &VersionRecord, track: Track) -> Result<PodTemplateSpec, String> {
-        let context = TemplateContext { is_unconfined: !record.default_seccomp, ..self.context.clone() };
+        let mut context = TemplateContext { is_unconfined: !record.default_seccomp, ..self.context.clone() };
+        let withheld = self.secrets.own.as_deref().map(Withheld::of).unwrap_or_default();
+        context.secret_keys.retain(|key| !withheld.is_withheld(key, &record.version.image));
         let mut template =
             naru_application::pod_template(&self.name, self.spec, &record.version, track, &context)
                 .map_err(|error| format!("its podTemplatePatch does not apply: {error}"))?;

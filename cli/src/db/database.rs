@@ -4,7 +4,7 @@ use anyhow::{Context as _, anyhow, bail};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
-use naru_application::Application;
+use naru_application::{Application, claim::patched_stores};
 use naru_data_client::{
     Error, UnixMillis,
     databases::{DatabaseName, DatabaseOperation, DatabaseResponse, Head, PAGE_BYTES, RestorePoint, Version},
@@ -42,6 +42,11 @@ impl<'a> Database<'a> {
         let cluster = target.connect().await?;
         let applications = Api::<Application>::namespaced(cluster.client.clone(), &cluster.namespace);
         let is_deployed = match applications.get(&name.owner).await {
+            Ok(application) if patched_stores(&application.spec.version).contains(&"/.naru/sqlite") => bail!(
+                "{} has its SQLite databases in the volume that its podTemplatePatch mounts at /.naru/sqlite, and `naru db` \
+                 reaches only replicated ones: remove that mount to use those",
+                name.owner
+            ),
             Ok(_) => true,
             Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => false,
             Err(error) => {

@@ -3,6 +3,7 @@
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use naru_application::{
     Application,
+    claim::{STORES, patched_stores},
     names::ApplicationName,
     volume::{BackupStatus, VolumeLock},
 };
@@ -20,8 +21,7 @@ pub fn local_volume_node(
     name: &ApplicationName,
     application: &Application,
 ) -> Option<String> {
-    let claim = find(objects, name)?;
-    application.spec.storage.as_ref()?;
+    let claim = find(objects, name).filter(|claim| is_used(claim, application))?;
     let annotations = claim.metadata.annotations.as_ref()?;
     let is_local = annotations.get(PROVISIONER)? == DIRECTORY_PROVISIONER;
     annotations.get(SELECTED_NODE).filter(|_| is_local).cloned()
@@ -30,6 +30,12 @@ pub fn local_volume_node(
 pub fn notes(objects: &NamespaceObjects, name: &ApplicationName, application: &Application) -> Vec<String> {
     let (claim, claim_name) = (find(objects, name), name.data_name());
     let Some(storage) = &application.spec.storage else {
+        if claim.is_some_and(|claim| is_used(claim, application)) {
+            let paths = patched_stores(&application.spec.version).join(" and ");
+            return vec![format!(
+                "its data in {paths} is in the claim {claim_name}: not replicated, and not in snapshots"
+            )];
+        }
         let unused = format!(
             "it does not use the claim {claim_name}: `kubectl delete pvc {claim_name} -n {}` deletes that",
             name.namespace
@@ -70,6 +76,12 @@ pub fn notes(objects: &NamespaceObjects, name: &ApplicationName, application: &A
         }
     }));
     notes
+}
+
+/// Whether the claim has the application's directories, or its databases or blobs.
+pub fn is_used(claim: &PersistentVolumeClaim, application: &Application) -> bool {
+    let stores = claim.metadata.annotations.as_ref().and_then(|annotations| annotations.get(STORES));
+    application.spec.storage.is_some() || stores.is_some_and(|stores| !stores.is_empty())
 }
 
 /// The operation on its volume for which the application is stopped, such as `a move`.
@@ -125,5 +137,24 @@ mod tests {
                 .contains("the node amber has the only copy of that claim, and is lost")
         );
         assert!(check(json!({}), "").starts_with("it does not use the claim web-data"));
+    }
+
+    #[test]
+    fn a_claim_with_databases_is_not_called_unused() {
+        let claim = json!({ "metadata": { "name": "web-data", "annotations": { STORES: "sqlite" } } });
+        let objects =
+            NamespaceObjects { claims: vec![from_value(claim).unwrap()], ..NamespaceObjects::default() };
+        let main =
+            json!({ "name": "main", "volumeMounts": [{ "name": "data", "mountPath": "/.naru/sqlite" }] });
+        let spec = from_value(json!({ "podTemplatePatch": { "spec": { "containers": [main] } } })).unwrap();
+        let notes = notes(
+            &objects,
+            &ApplicationName::new("shop", "web").unwrap(),
+            &Application::new("shop", "web", spec),
+        );
+        assert!(
+            notes.concat().starts_with("its data in /.naru/sqlite is in the claim web-data"),
+            "{notes:?}"
+        );
     }
 }

@@ -40,7 +40,7 @@ fn judge_application(objects: &NamespaceObjects, application: &Application, find
     problems.extend(certificate.map(|failed| id(CertificateFailing).because(&failed.message)));
     undecided.extend(with_reason(CERTIFICATE_READY, PROGRESSING).map(|_| id(CertificateFailing)));
     let name = ApplicationName { namespace: application.namespace().into(), name: application.name().into() };
-    let claim = claim::find(objects, &name).filter(|_| application.spec.storage.is_some());
+    let claim = claim::find(objects, &name).filter(|live| claim::is_used(live, application));
     if claim.is_some_and(|claim| claim.metadata.deletion_timestamp.is_some()) {
         problems.push(id(VolumeDeleting).because(CLAIM_DELETING));
     }

@@ -77,6 +77,8 @@ async fn check_stored(cluster: &Cluster, release: &Path, trees: &str) {
     if release.ends_with("f155fefc") {
         let mount = ".spec.podTemplatePatch.spec.containers[0].volumeMounts[0].mountPath";
         kubectl.eventually_is("application/ledger", mount, "/.naru/sqlite").await;
+        let error = cluster.naru(&["db", "sql", "--app", "ledger", "SELECT 1"]).refused();
+        assert!(error.contains("has its SQLite databases in the volume"), "{error}");
     }
 
     let download = || get(Ipv4Addr::LOCALHOST, "expenses.localhost", "/api/statements/large.csv");

@@ -446,7 +446,7 @@ impl Plan {
             )),
             ManifestFormat::Yaml => {
                 let documents = objects.iter().map(serde_saphyr::to_string).collect::<Result<Vec<_>, _>>()?;
-                output::say(documents.join("---\n").trim_end())
+                output::write_data(documents.join("---\n").as_bytes())
             }
         }
     }

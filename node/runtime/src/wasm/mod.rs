@@ -450,9 +450,12 @@ impl Backend for Wasm {
         };
         verify(image, &self.images).await?;
         let container = config.metadata.as_ref().map(|metadata| metadata.name.as_str()).unwrap_or_default();
-        let options = options(config, &sandbox.config, container).map_err(PodError::Invalid)?;
+        let mut options = options(config, &sandbox.config, container).map_err(PodError::Invalid)?;
         let unusable = |message: String| PodError::Load { image: name_of(config), message };
         let labels = ImageLabels::parse(&image.naru_labels).map_err(unusable)?;
+        if !labels.shares {
+            options.requests.concurrency_per_instance.get_or_insert(std::num::NonZeroU32::MIN);
+        }
         let reuse = match options.max_requests_per_instance {
             None => labels.reuse,
             Some(0 | 1) => Reuse::Never,

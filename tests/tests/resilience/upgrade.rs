@@ -87,7 +87,8 @@ async fn check_stored(cluster: &Cluster, release: &Path, trees: &str) {
     assert_eq!(blob.split_once("\r\n\r\n").unwrap().1.matches('x').count(), 900_000);
     // The command must understand the objects that its earlier version has made.
     let expenses = sample("expenses").display().to_string();
-    cluster.naru(&["deploy", &expenses, "--app", "expenses", "--env", "VERSION=2"]).ok();
+    let migrations = format!("--migrations={}", checkout("samples/expenses/migrations").display());
+    cluster.naru(&["deploy", &expenses, "--app", "expenses", &migrations, "--env", "VERSION=2"]).ok();
     download().unwrap();
 }
 

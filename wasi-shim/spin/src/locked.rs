@@ -178,6 +178,18 @@ impl LockedApplication {
         })
     }
 
+    /// Refuses a variable that no guest could read. This is for manifests: an application that is already packed keeps running.
+    pub(crate) fn check_variable_names(&self) -> Result<(), ManifestError> {
+        let of_components = self.components.iter().flat_map(|component| component.config.keys());
+        match self.variables.keys().chain(of_components).find(|name| !is_variable_name(name)) {
+            None => Ok(()),
+            Some(name) => Err(ManifestError(format!(
+                "its variable \"{name:.100}\" has a name that Spin refuses: use lower-case letters and digits, with single \
+                 underscores between words, as in api_key"
+            ))),
+        }
+    }
+
     pub(crate) fn checked(self) -> Result<Self, String> {
         if self.spin_lock_version > 1 {
             return Err(format!(
@@ -204,15 +216,6 @@ impl LockedApplication {
         let mut ids = BTreeSet::new();
         if let Some(twice) = self.components.iter().find(|component| !ids.insert(&component.id)) {
             return Err(format!("it has two components named \"{}\"", twice.id));
-        }
-        // No guest could read such a variable. A workload has `wasi:config`, whose keys are any text.
-        let of_components = self.components.iter().flat_map(|component| component.config.keys());
-        let invalid = self.variables.keys().chain(of_components).find(|name| !is_variable_name(name));
-        if let Some(name) = invalid.filter(|_| !self.metadata.workload) {
-            return Err(format!(
-                "its variable \"{name:.100}\" has a name that Spin refuses: use lower-case letters and digits, with single \
-                 underscores between words, as in api_key"
-            ));
         }
         // Without its middleware, a component might run without its authentication.
         let component_dependencies = self

@@ -185,6 +185,7 @@ impl Manifest {
                 .components
                 .push(locked.map_err(|error| ManifestError(format!("{NAME}, component \"{id}\": {error}")))?);
         }
+        self.locked.check_variable_names()?;
         self.locked.checked().map_err(ManifestError)
     }
 

@@ -24,7 +24,7 @@ use super::{
 
 /// Bytes of host memory per table element.
 const TABLE_ELEMENT_BYTES: u64 = 8;
-/// The bytes that are reserved for an instance while none has finished yet.
+/// The bytes that are reserved for an instance while none has finished, or begun with more.
 const FIRST_ESTIMATE: u64 = 4 << 20;
 const RESERVED_BITS: u32 = 48;
 const RESERVED_MASK: u64 = (1 << RESERVED_BITS) - 1;
@@ -54,7 +54,7 @@ pub struct MemoryAccount {
     reserved: AtomicU64,
     /// The number of instances with a reservation.
     instances: AtomicU64,
-    /// The bytes that the next instance will probably need; 0 while none has finished.
+    /// The bytes that the next instance will probably need; 0 while that is unknown.
     estimate: AtomicU64,
     /// The longest chain of calls between the container's components so far.
     call_depth: AtomicU64,
@@ -342,6 +342,10 @@ impl MemoryMeter {
 
     pub(crate) fn set_instantiated(&mut self) {
         self.is_instantiated = true;
+        // An interpreter's instance may never finish. A burst would otherwise start more of them than fit.
+        if self.reservation.is_some() && self.used() > self.account.estimate() {
+            self.account.record_need(self.used());
+        }
     }
 
     pub(crate) fn used(&self) -> u64 {
@@ -539,6 +543,16 @@ mod tests {
         meter.memory_grow_failed(wasmtime::format_err!("no more pages")).unwrap();
         assert_eq!(account.used(), 0);
         assert!(!meter.memory_growing(0, 200, Some(50)).unwrap());
+    }
+
+    #[test]
+    fn a_large_instance_that_has_not_finished_keeps_out_one_that_would_not_fit() {
+        let account = Arc::new(MemoryAccount::new(32 << 20));
+        let mut meter = MemoryMeter::new(account.clone());
+        meter.limit_for_requests(account.try_reserve().unwrap(), None);
+        assert!(meter.memory_growing(0, 17 << 20, None).unwrap());
+        meter.set_instantiated();
+        assert!(account.try_reserve().is_none());
     }
 
     #[test]

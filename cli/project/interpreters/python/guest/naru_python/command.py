@@ -38,6 +38,7 @@ def _run(words):
     # A task that is stopped gets no chance to flush.
     for stream in (sys.stdout, sys.stderr):
         stream.reconfigure(line_buffering=True)
+        _complete_writes(stream.buffer)
     sys.modules["__main__"] = ModuleType("__main__")
     try:
         application.prepare()
@@ -54,6 +55,20 @@ def _run(words):
         code = 1
     _finalize()
     return code
+
+
+def _complete_writes(file: io.RawIOBase) -> None:
+    """WASI takes only a part of a large write, and `print` ignores the count that an unbuffered file returns."""
+    write_part = file.write
+
+    def write(data: bytes) -> int:
+        view = memoryview(data).cast("B")
+        written = 0
+        while written < len(view):
+            written += write_part(view[written:]) or 0
+        return written
+
+    file.write = write
 
 
 def _dispatch(program, *arguments):

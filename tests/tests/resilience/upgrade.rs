@@ -14,11 +14,11 @@ use std::{
 };
 
 use naru_tests::{
-    Cluster, Kubectl, Options, REQUEST_TIMEOUT, checkout, eventually, eventually_within,
+    Cluster, Kubectl, Options, REQUEST_TIMEOUT, checkout, eventually, eventually_within, finish,
     hosts::{Host, Network},
     linux,
     members::{NAMES, leader},
-    naru_binary, sample, tool,
+    naru_binary, naru_command, sample, tool,
 };
 
 const GATEWAY_PORT: u16 = 8800;
@@ -71,8 +71,10 @@ async fn check_stored(cluster: &Cluster, release: &Path, trees: &str) {
     let sql = |statement| cluster.naru(&["db", "sql", "--app", "expenses", statement]).ok();
     assert_eq!(sql("SELECT name FROM trees"), trees);
     sql("INSERT INTO trees VALUES ('yew')");
-    // The status counts the rows again after a new message.
-    cluster.naru(&["queue", "send", "mail", "pine"]).ok();
+    // The status counts the rows again after a new message. In a project, the name would mean a queue of its application.
+    let mut send = naru_command();
+    send.args(["queue", "send", "mail", "pine"]).current_dir(cluster.temp_dir());
+    finish(send.env("KUBECONFIG", cluster.kubeconfig()).env("HOME", cluster.temp_dir())).ok();
     kubectl.eventually_is("queue/mail", ".status.backlog", "2").await;
     if release.ends_with("f155fefc") {
         let mount = ".spec.podTemplatePatch.spec.containers[0].volumeMounts[0].mountPath";

@@ -32,8 +32,8 @@ async fn a_watch_ends_with_the_permission_for_it() {
         .await
         .expect("created");
     refresh();
-    let mut maps = cluster.watch(MAPS).await;
-    let secrets = cluster.watch("/api/v1/namespaces/shop/secrets").await;
+    let mut maps = cluster.watch(&format!("{MAPS}?watch=true")).await;
+    let secrets = cluster.watch("/api/v1/namespaces/shop/secrets?watch=true").await;
 
     let narrower = Patch::Merge(json!({ "rules": rules(&["configmaps"]) }));
     client.patch::<Role>("shop", "reader", "", narrower).await.expect("patched");

@@ -224,7 +224,7 @@ mod tests {
         let with_routes = |count: usize, route: &str| {
             let http = vec![json!({"route": route, "target": {"Component": "a"}}); count];
             let triggers = json!({"info": "", "http": http, "messages": [], "crons": []});
-            json!({"Ok": {"name": "", "components": [], "triggers": triggers}})
+            json!({"Ok": {"name": "", "components": [], "triggers": triggers, "restricted_variables": []}})
         };
         let read =
             |response: &Value| locked("").application(Vec::new(), |_| Ok(response.to_string().into_bytes()));

@@ -367,10 +367,14 @@ impl Plan {
         // Only a new version is tried, and can fail. A program that checks its host must be tried at a new one.
         let checks_new_host = application.spec.version.env.contains_key(HOST_VARIABLE)
             && (&spec.hosts, spec.expose) != (&application.spec.hosts, application.spec.expose);
+        // These fields are not in the pod template, so a change of them alone would keep the pod that has failed.
+        let Version { first_request, commit, .. } = application.spec.version.clone();
+        let with_same_pods = Version { first_request, commit, ..spec.version.clone() };
         // A tag may mean another image now, and the cause of a failure may be gone.
         if !spec.version.image.contains("@sha256:")
             || checks_new_host
             || has_failed(&application, &spec.version)
+            || has_failed(&application, &with_same_pods)
             || looks_like_rollback(&application, &spec.version)
         {
             spec.version.restarted_at = Some(Timestamp::now().to_string());

@@ -64,3 +64,10 @@ async fn a_version_that_traps_fails_unless_the_serving_one_does_and_a_rollback_s
     let rollback = namespace.naru(&["rollback", "shop"]);
     assert!(rollback.code == 0 && rollback.stderr.contains("to version 3"), "{rollback:?}");
 }
+
+#[test]
+fn switching_the_first_request_off_helps_an_application_that_has_never_served() {
+    let namespace = Namespace::create();
+    assert!(deploy(&namespace, TRAPS, "").refused().contains("first-request = false"));
+    deploy(&namespace, TRAPS, "first-request = false").ok();
+}

@@ -7,7 +7,7 @@ const MAX_NAME: usize = 40;
 #[derive(Debug, Clone, thiserror::Error)]
 #[error(
     "{text:?} cannot be an application's name without losing characters, and {shortened} could be another project's, too: \
-     choose one as `name` in naru.toml, or with --name when you deploy; if this one is deployed already, choose \
+     choose one of up to {MAX_NAME} ASCII characters that begins with a letter, as `name` in naru.toml, or with --name when you deploy; if this one is deployed already, choose \
      {shortened}, which has its data"
 )]
 pub struct ShortenedName {

@@ -190,7 +190,7 @@ pub struct DeclaredBindings {
     pub default_url: DefaultUrl,
 }
 
-/// What a manifest says about a public URL that the user has not chosen.
+/// A manifest's rule for a public URL that the user has not chosen.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub enum DefaultUrl {
     #[default]

@@ -39,7 +39,7 @@ struct OpenRequest {
     impersonation: Option<HeaderMap>,
     /// The version of the roles before the request was authorized.
     rbac_version: u64,
-    /// What the request has been authorized for. Locked to add to the list, or to clone it.
+    /// The permissions that the request was granted. Locked to add to the list, or to clone it.
     permissions: Mutex<Vec<Arc<Permission>>>,
 }
 

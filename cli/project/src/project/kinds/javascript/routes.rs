@@ -1,4 +1,4 @@
-//! Who can reach a Worker at Cloudflare: <https://developers.cloudflare.com/workers/configuration/routing/>
+//! A Worker's exposure at Cloudflare: <https://developers.cloudflare.com/workers/configuration/routing/>
 //!
 //! Routes do not become hosts, since their names still lead to Cloudflare, and every environment would inherit them.
 

@@ -6,6 +6,8 @@
 //!   the alternative for the log, and exists only here;
 //! - transactions of the store per second, by number of writers.
 
+#[path = "../src/raft/log_end.rs"]
+mod log_end;
 #[allow(dead_code, reason = "the benchmark uses a part of the module")]
 #[path = "../src/raft/segments.rs"]
 mod segments;

@@ -52,6 +52,7 @@ mod leader;
 mod leadership;
 mod line;
 mod log;
+mod log_end;
 mod messages;
 mod offline;
 mod opened;

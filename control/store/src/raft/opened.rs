@@ -70,7 +70,7 @@ pub fn open_log(
             SegmentError::Io { error: cause, .. } if !is_damage(cause) => {
                 StoreError::Unusable(error.to_string())
             }
-            _ => directory::unusable(dir, &error.to_string(), matches!(error, SegmentError::CutShort { .. })),
+            _ => directory::unusable(dir, &error.to_string(), error.is_lost_end()),
         })?;
     let unusable = |reason: &str, is_loss| {
         directory::unusable(dir, &format!("{} {reason}", directory::log_dir(dir).display()), is_loss)

@@ -4,9 +4,7 @@
 //! can only leave the very last frame incomplete, and nobody was told that it is on disk. All other
 //! mismatches are damage, which is reported and left to `repair`.
 //!
-//! A log that lost whole frames or files at its end still looks valid. So the file `end` records up to where
-//! frames were flushed. It is not flushed itself: after a power failure it may be behind, but never ahead.
-//! Not here: the meaning of frames (`log`).
+//! Not here: the meaning of frames (`log`), and the record that shows a lost end (`log_end`).
 //!
 //! Files are called `SEQUENCE.log`, without gaps in the numbers. A file gets its name once its first frame is
 //! complete. A frame is `magic, length, payload crc, header crc` (little-endian u32 each), the payload, and
@@ -27,6 +25,8 @@ use nix::{
     errno::Errno,
     fcntl::{FallocateFlags, fallocate},
 };
+
+use super::log_end::{self, EndFiles, LogEnd};
 
 const MAGIC: u32 = u32::from_le_bytes(*b"NrF1");
 pub const HEADER: usize = 16;
@@ -51,6 +51,8 @@ pub enum SegmentError {
         path.display()
     )]
     CutShort { path: PathBuf, found: u64, written: u64 },
+    #[error("{} and its copy are unreadable: the latest writes may be missing", path.display())]
+    EndUnknown { path: PathBuf },
 }
 
 /// The location of some bytes in the payload of a frame.
@@ -82,22 +84,26 @@ pub struct Segments {
     reserved: u64,
     /// Set after a failed write. It is unknown what is on disk then, so nothing may be appended.
     is_broken: bool,
-    mark: Mark,
+    end_files: EndFiles,
+    /// See [`LogEnd::next_index`].
+    next_index: Option<u64>,
 }
 
-/// The content of the file `end`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Flushed {
-    /// The number and the length of the last file.
-    pub segment: u64,
-    pub end: u64,
-    /// The index after the last entry in the frames up to there. It says what a damaged last frame had.
-    pub next_index: Option<u64>,
+impl SegmentError {
+    pub fn end_unknown(dir: &Path) -> Self {
+        let [path, _] = log_end::paths(dir);
+        Self::EndUnknown { path }
+    }
+
+    /// Whether the log is valid, apart from writes that it may lack at its end.
+    pub fn is_lost_end(&self) -> bool {
+        matches!(self, Self::CutShort { .. } | Self::EndUnknown { .. })
+    }
 }
 
 impl Segments {
     /// Opens the log in `dir` and passes the payload of every frame to `visit`, which returns an error if it
-    /// is invalid. An incomplete last frame is cut off. If more is missing at the end, that is an error
+    /// is invalid. An incomplete last frame is cut off. If more may be missing at the end, that is an error
     /// unless `accepts_loss`. `Ok(None)` if there is no log.
     pub fn open(
         dir: &Path,
@@ -132,12 +138,14 @@ impl Segments {
             files.push_back((segment, Arc::new(file)));
         }
         let last = files.back().map_or(0, |(segment, _)| *segment);
-        if let Some(Flushed { segment, end: written, .. }) = Flushed::read(dir)
-            && (last, end) < (segment, written)
-            && !accepts_loss
-        {
-            let found = if last == segment { end } else { 0 };
-            return Err(SegmentError::CutShort { path: path_of(dir, segment), found, written });
+        match LogEnd::read(dir) {
+            _ if accepts_loss => (),
+            Some(recorded @ LogEnd { segment, len: written, .. }) if recorded.is_after(last, end) => {
+                let found = if last == segment { end } else { 0 };
+                return Err(SegmentError::CutShort { path: path_of(dir, segment), found, written });
+            }
+            None if !files.is_empty() => return Err(SegmentError::end_unknown(dir)),
+            _ => (),
         }
         let Some((_, file)) = files.back() else { return Ok(None) };
         let io = |error| SegmentError::Io { path: path_of(dir, last), error };
@@ -146,6 +154,8 @@ impl Segments {
         }
         // A process that was killed may not have flushed its last frame, which counts as durable from now on.
         file.sync_all().map_err(io)?;
+        let end_files = EndFiles::open(dir, LogEnd { segment: last, len: end, next_index: None })
+            .map_err(|error| SegmentError::Io { path: dir.into(), error })?;
         let segments = Self {
             dir: dir.into(),
             files,
@@ -153,23 +163,24 @@ impl Segments {
             end,
             reserved: end,
             is_broken: false,
-            mark: Mark::open(dir),
+            end_files,
+            next_index: None,
         };
-        segments.mark.set(last, end);
+        segments.record_end();
         Ok(Some(segments))
     }
 
     /// Creates a log with a first frame that contains `payload`.
     pub fn create(dir: &Path, payload: &[u8]) -> io::Result<Self> {
-        let (files, mark) = (VecDeque::new(), Mark::open(dir));
         let mut segments = Self {
             dir: dir.into(),
-            files,
+            files: VecDeque::new(),
             ends: BTreeMap::new(),
             end: 0,
             reserved: 0,
             is_broken: false,
-            mark,
+            end_files: EndFiles::open(dir, LogEnd::default())?,
+            next_index: None,
         };
         segments.roll(payload)?;
         Ok(segments)
@@ -213,14 +224,18 @@ impl Segments {
 
     /// As [`Segments::append`], for a frame whose last entry is the one before `next_index`.
     pub fn append_entries(&mut self, payload: &[u8], next_index: Option<u64>) -> io::Result<Location> {
-        self.mark.next_index = next_index;
+        self.next_index = next_index;
         self.append(payload)
     }
 
-    /// Records [`Flushed::next_index`], which opening the log and beginning a file leave unknown.
+    /// Records [`LogEnd::next_index`], which opening the log and beginning a file leave unknown.
     pub fn record_next_index(&mut self, next_index: u64) {
-        self.mark.next_index = Some(next_index);
-        self.mark.set(self.segment(), self.end);
+        self.next_index = Some(next_index);
+        self.record_end();
+    }
+
+    fn record_end(&self) {
+        self.end_files.record(LogEnd { segment: self.segment(), len: self.end, next_index: self.next_index });
     }
 
     /// Flushes the last file again, which has nothing to flush.
@@ -238,7 +253,7 @@ impl Segments {
         file.sync_data()?;
         let offset = self.end + HEADER as u64;
         self.end += frame.len() as u64;
-        self.mark.set(segment, self.end);
+        self.record_end();
         Ok(Location { segment, offset, len: payload.len() as u32, crc: payload_crc(&frame) })
     }
 
@@ -291,8 +306,8 @@ impl Segments {
         self.ends.extend(self.files.back().map(|(full, _)| (*full, self.end)));
         self.files.push_back((next, Arc::new(file)));
         (self.end, self.reserved) = (frame.len() as u64, frame.len() as u64);
-        self.mark.next_index = None;
-        self.mark.set(next, self.end);
+        self.next_index = None;
+        self.record_end();
         Ok(())
     }
 
@@ -359,48 +374,6 @@ impl SegmentCheck {
             offset += len.map_err(|error| locate(error, &self.path, offset))?;
         }
         Ok((offset < self.end).then_some(offset))
-    }
-}
-
-impl Flushed {
-    /// `None` if the log in `dir` has no valid record.
-    pub fn read(dir: &Path) -> Option<Self> {
-        let text = fs::read(Mark::path(dir)).ok()?;
-        let line = text.split(|byte| *byte == b'\n').next()?;
-        let (place, crc) = str::from_utf8(line).ok()?.rsplit_once(' ')?;
-        let is_sound = u32::from_str_radix(crc, 16).is_ok_and(|crc| crc == crc32fast::hash(place.as_bytes()));
-        let mut numbers = is_sound.then_some(place)?.split(' ').map(|number| number.parse::<u64>().ok());
-        let (segment, end) = (numbers.next()??, numbers.next()??);
-        Some(Self { segment, end, next_index: numbers.next().flatten() })
-    }
-}
-
-/// The file `end`, which records how far the log was flushed, in the line `FILE END [NEXT-INDEX] CRC`.
-struct Mark {
-    file: Option<File>,
-    next_index: Option<u64>,
-}
-
-impl Mark {
-    fn path(dir: &Path) -> PathBuf {
-        dir.join("end")
-    }
-
-    fn open(dir: &Path) -> Self {
-        // The log works without this file, but then notices less damage.
-        let file = OpenOptions::new().write(true).create(true).truncate(false).open(Self::path(dir)).ok();
-        Self { file, next_index: None }
-    }
-
-    fn set(&self, segment: u64, end: u64) {
-        let place = match self.next_index {
-            Some(next_index) => format!("{segment:010} {end:010} {next_index:020}"),
-            None => format!("{segment:010} {end:010}"),
-        };
-        let line = format!("{place} {:08x}\n", crc32fast::hash(place.as_bytes()));
-        if let Some(file) = &self.file {
-            let _ = file.write_all_at(line.as_bytes(), 0);
-        }
     }
 }
 
@@ -570,6 +543,11 @@ mod tests {
         (dir, payloads)
     }
 
+    fn record_end(dir: &tempfile::TempDir, segment: u64, len: u64) {
+        let end = LogEnd { segment, len, next_index: None };
+        EndFiles::open(dir.path(), end).unwrap().record(end);
+    }
+
     fn file(dir: &tempfile::TempDir) -> PathBuf {
         path_of(dir.path(), 1)
     }
@@ -637,7 +615,7 @@ mod tests {
         for len in [start + 1, start + HEADER, text.len() - 1] {
             fs::write(file(&dir), &text[..len]).unwrap();
             // The crash happened before the frame was flushed.
-            Mark::open(dir.path()).set(1, start as u64);
+            record_end(&dir, 1, start as u64);
             assert_eq!(open(dir.path()).unwrap(), payloads[..3]);
             assert_eq!(fs::metadata(file(&dir)).unwrap().len(), start as u64);
         }
@@ -734,16 +712,37 @@ mod tests {
         let error = open(dir.path()).unwrap_err().to_string();
         assert!(error.contains("0000000002.log has 0 of the"), "{error}");
         fs::rename(dir.path().join("away"), &second).unwrap();
-        // A log of a version that wrote no `end` file, and one whose `end` file is behind.
-        fs::remove_file(Mark::path(dir.path())).unwrap();
-        open(dir.path()).unwrap();
-        Mark::open(dir.path()).set(1, 99999);
+        // The record is behind.
+        record_end(&dir, 1, 99999);
         open(dir.path()).unwrap();
         // All files are missing.
         for path in [file(&dir), second] {
             fs::remove_file(path).unwrap();
         }
         assert!(matches!(open(dir.path()), Err(SegmentError::CutShort { .. })));
+    }
+
+    #[test]
+    fn a_cut_is_noticed_without_one_record_of_the_end_and_assumed_without_both() {
+        for destroyed in 0..2 {
+            let (dir, payloads) = sample();
+            let (records, text) = (log_end::paths(dir.path()), fs::read(file(&dir)).unwrap());
+            fs::write(&records[destroyed], "").unwrap();
+            fs::write(file(&dir), &text[..text.len() - 1]).unwrap();
+            assert!(matches!(open(dir.path()), Err(SegmentError::CutShort { .. })));
+
+            fs::write(file(&dir), &text).unwrap();
+            assert_eq!(open(dir.path()).unwrap(), payloads);
+            fs::remove_file(&records[1 - destroyed]).unwrap();
+            assert_eq!(open(dir.path()).unwrap(), payloads, "the first record was written again");
+
+            for record in &records {
+                fs::write(record, "").unwrap();
+            }
+            assert!(matches!(open(dir.path()), Err(SegmentError::EndUnknown { .. })));
+            assert!(Segments::open(dir.path(), true, |_, _| Ok(())).unwrap().is_some());
+            assert_eq!(open(dir.path()).unwrap(), payloads);
+        }
     }
 
     #[test]

@@ -351,7 +351,9 @@ async fn a_torn_last_record_is_cut_off_silently() {
     let text = fs::read(&log).unwrap();
     fs::write(&log, &text[..text.len() - 3]).unwrap();
     // The crash happened before the second write was flushed.
-    fs::write(dir.path().join("log/end"), end).unwrap();
+    for record in ["log/end", "log/end.copy"] {
+        fs::write(dir.path().join(record), &end).unwrap();
+    }
     let store = open(dir.path()).await;
     assert_eq!(contents(&store.snapshot()), ["a=1@1"]);
     assert_eq!(write(&store, vec![put("a", "3", Precondition::At(Revision(1)))]).await, [Revision(2)]);
@@ -483,7 +485,8 @@ async fn a_directory_without_its_end_mark_and_reserve_opens() {
     store.close().await;
     let (path, cut) = cut_log(dir.path());
     fs::write(path, cut).unwrap();
-    fs::remove_file(dir.path().join("log/end")).unwrap();
+    // The record of the log's end has gone back, too.
+    super::log_end::EndFiles::open(&dir.path().join("log"), super::log_end::LogEnd::default()).unwrap();
     let reason = rejection(dir.path()).await;
     assert!(reason.contains("log ends before what state.redb holds"), "{reason}");
 }

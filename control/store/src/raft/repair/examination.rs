@@ -69,7 +69,7 @@ impl Examination {
         };
         let examine = if store == StoreKind::Data { rows::examine } else { objects::examine };
         let (mut bases, mut is_current_sound) = (Vec::new(), false);
-        for commit in [Commit::Current, Commit::Other] {
+        for commit in [Commit::Current, Commit::Found, Commit::Other] {
             let Some(base) = pages.as_ref().and_then(|pages| examine(pages, commit)) else { continue };
             if commit == Commit::Current {
                 is_current_sound =

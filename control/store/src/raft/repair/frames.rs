@@ -20,7 +20,8 @@ use crate::{
         LogEntry,
         codec::{Malformed, Reader},
         log::{self, ENTRIES, START, VOTE},
-        segments::{self, Flushed, HEADER, Location, Segments},
+        log_end::LogEnd,
+        segments::{self, HEADER, Location, SegmentError, Segments},
     },
 };
 
@@ -42,7 +43,7 @@ impl LogFiles {
     }
 
     pub fn survey(&self) -> Result<LogSurvey, StoreError> {
-        let (numbers, flushed) = (self.numbers()?, Flushed::read(&self.0));
+        let (numbers, flushed) = (self.numbers()?, LogEnd::read(&self.0));
         let mut survey = LogSurvey::default();
         // The number and the length of the last file.
         let mut end: Option<(u64, u64)> = None;
@@ -54,21 +55,21 @@ impl LogFiles {
             let text = read(&path, 0, u64::MAX).map_err(|error| unreadable(&path, &error))?;
             let may_be_torn = |offset: usize| {
                 numbers.last() == Some(&segment)
-                    && flushed
-                        .is_none_or(|flushed| (flushed.segment, flushed.end) <= (segment, offset as u64))
+                    && flushed.is_none_or(|flushed| !flushed.is_after(segment, offset as u64))
             };
             end = Some((segment, scan(&mut survey, &path, segment, &text, may_be_torn) as u64));
         }
-        match flushed {
-            Some(flushed) if end < Some((flushed.segment, flushed.end)) => {
+        match (flushed, end) {
+            (_, None) => survey.add_gap(missing(&self.0), None, false),
+            (None, _) => survey.add_gap(SegmentError::end_unknown(&self.0).to_string(), None, false),
+            (Some(flushed), Some((segment, len))) if flushed.is_after(segment, len) => {
                 let path = segments::path_of(&self.0, flushed.segment);
                 survey.add_gap(format!("the end of {} is missing", path.display()), None, false);
             }
             // After a loss of power, the record may be about an earlier end.
-            Some(Flushed { segment, end: len, next_index: Some(next) }) if end == Some((segment, len)) => {
+            (Some(LogEnd { segment, len, next_index: Some(next) }), _) if end == Some((segment, len)) => {
                 survey.end_at(next);
             }
-            None if end.is_none() => survey.add_gap(missing(&self.0), None, false),
             _ => (),
         }
         Ok(survey)

@@ -104,7 +104,7 @@ impl CheckpointRows {
     fn read(pages: &Pages, commit: Commit) -> Option<Self> {
         let mut rows = Self::default();
         let ControlFlow::Continue(()) =
-            pages.walk::<Infallible>(pages.table(commit, CHUNKS.name())?, |item| {
+            pages.walk::<Infallible>(&pages.table(commit, CHUNKS.name())?, |item| {
                 match item {
                     Item::Row(_, chunk) => rows.add(chunk, true),
                     Item::DamagedPage(page) => rows.add(page, false),
@@ -115,8 +115,9 @@ impl CheckpointRows {
     }
 
     fn describe(&self, pages: &Pages, commit: Commit) -> Base {
-        let record = pages.table(commit, POSITION.name()).and_then(|table| pages.get(table, ROW.as_bytes()));
+        let record = pages.table(commit, POSITION.name()).and_then(|table| pages.get(&table, ROW.as_bytes()));
         let record = record.and_then(|row| Record::decode(&row));
+        // The sum also verifies the rows of leaves that a search has found.
         let mut losses = match &record {
             Some(record) if (record.count, record.sum) == (self.count, self.sum) => Vec::new(),
             Some(record) => {

@@ -53,6 +53,10 @@ pub enum Loss {
         "{0} readable rows are dropped, since the names of their databases, blob stores or queues are unreadable"
     )]
     UnnamedRows(u64),
+    #[error(
+        "the index of {0} pages is unreadable; their rows are saved, but further damage among them could go unnoticed"
+    )]
+    Index(usize),
     #[error("{subject} has lost {lost} of its {total} rows")]
     SpaceRows { subject: Subject, lost: u64, total: u64 },
     #[error("{0} may lack writes")]

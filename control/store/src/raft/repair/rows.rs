@@ -36,6 +36,7 @@ struct Inventory {
     total: Option<u64>,
     spaces: BTreeMap<u64, Space>,
     unnamed_rows: u64,
+    unverified_leaves: usize,
 }
 
 struct Space {
@@ -47,18 +48,20 @@ struct Space {
 
 /// Verifies all rows of a commit. `None` if it has no readable table.
 pub fn examine(pages: &Pages, commit: Commit) -> Option<Base> {
-    let table = pages.table(commit, TABLE.name())?;
-    Some(Inventory::take(pages, table, |_, _, _| Ok(())).ok()?.into_base(commit))
+    let table = pages.only_table(commit, TABLE.name())?;
+    Some(Inventory::take(pages, &table, |_, _, _| Ok(())).ok()?.into_base(commit))
 }
 
 /// Copies the readable rows of the examination's base into `draft`.
 pub fn copy(examination: &Examination, draft: &mut Draft, encryptor: &Encryptor) -> Result<(), StoreError> {
     let Some((pages, commit)) = examination.state() else { return Ok(()) };
-    let Some(table) = pages.table(commit, TABLE.name()) else { return examination.check_unchanged(None) };
+    let Some(table) = pages.only_table(commit, TABLE.name()) else {
+        return examination.check_unchanged(None);
+    };
     let (mut batch, mut bytes) = (DataBatch::new(&Arc::from(""), None), 0);
     let mut write =
         |batch: &DataBatch| if batch.ops.is_empty() { Ok(()) } else { draft.apply(batch).map(drop) };
-    let inventory = Inventory::take(pages, table, |space, stored_key, stored| {
+    let inventory = Inventory::take(pages, &table, |space, stored_key, stored| {
         if batch.namespace != space.namespace || bytes >= BATCH_BYTES || batch.ops.len() == DataBatch::MAX_OPS
         {
             write(&mem::replace(&mut batch, DataBatch::new(&space.namespace, None)))?;
@@ -118,7 +121,7 @@ impl Inventory {
     /// Passes each row that passes its checksum to `visit`, with its stored key and value.
     fn take(
         pages: &Pages,
-        table: Table,
+        table: &Table,
         mut visit: impl FnMut(&Space, &[u8], &[u8]) -> Result<(), StoreError>,
     ) -> Result<Self, StoreError> {
         let mut inventory = Self::default();
@@ -146,6 +149,7 @@ impl Inventory {
             ControlFlow::Continue(())
         });
         walked.break_value().unwrap_or(Ok(()))?;
+        inventory.unverified_leaves = table.unverified_leaves();
         Ok(inventory)
     }
 
@@ -175,6 +179,7 @@ impl Inventory {
         if position.is_none() || self.total.unwrap_or_default() != named_rows + self.unnamed_rows {
             losses.push(Loss::State);
         }
+        losses.extend((self.unverified_leaves > 0).then_some(Loss::Index(self.unverified_leaves)));
         losses.extend((self.unnamed_rows > 0).then_some(Loss::UnnamedRows(self.unnamed_rows)));
         for space in self.spaces.values().filter(|space| space.found_rows != space.expected_rows) {
             losses.push(Loss::SpaceRows {

@@ -272,7 +272,7 @@ async fn a_damaged_last_frame_is_skipped_only_if_it_is_known_what_that_had() {
         let dir = image.unpack(|name, bytes| {
             if kind(name) == 1 {
                 *bytes.last_mut().unwrap() ^= 1;
-            } else if name.ends_with("end") && !has_end {
+            } else if name.with_extension("").ends_with("end") && !has_end {
                 bytes.clear();
             }
         });
@@ -342,6 +342,57 @@ async fn a_lost_page_stops_only_the_data_store_and_costs_only_its_rows() {
     assert_eq!(saved.len() + *lost as usize, image.acknowledged.len());
     assert!(saved.iter().all(|row| image.acknowledged.contains(row)));
     server.objects.close().await;
+}
+
+#[tokio::test]
+async fn a_server_heals_from_an_overwritten_header_in_each_state() {
+    for history in [History::Purged, History::Crashed] {
+        let image = Image::new(history).await;
+        let dir = image.unpack(|name, bytes| {
+            if kind(name) == 0 {
+                bytes[..BLOCK].fill(0xaa);
+            }
+        });
+        assert!(image.heals(dir.path()).await);
+    }
+}
+
+#[tokio::test]
+async fn a_repair_saves_all_rows_below_lost_inner_pages() {
+    // The inner page of redb's own table for its allocator has at most two keys.
+    let is_inner_page_of_rows = |block: &[u8]| matches!(block, [2, 0, 3..=255, 0, ..]);
+    let image = Image::new(History::Purged).await;
+    for has_header in [true, false] {
+        let dir = image.unpack(|name, bytes| {
+            if name == Path::new("data/state.redb") {
+                for (index, block) in bytes.chunks_mut(BLOCK).enumerate() {
+                    if is_inner_page_of_rows(block) || (index == 0 && !has_header) {
+                        block.fill(0xaa);
+                    }
+                }
+            }
+        });
+        let [Repaired { losses, .. }] = &repair(dir.path()).await[..] else { panic!("one store is damaged") };
+        assert!(matches!(losses[..], [Loss::Index(_)]), "{losses:?}");
+        let server = Server::start(dir.path()).await.unwrap();
+        assert_eq!(server.read(), image.acknowledged);
+        server.objects.close().await;
+    }
+}
+
+#[tokio::test]
+async fn a_cut_log_needs_the_command_whatever_is_left_of_the_record_of_its_end() {
+    let image = Image::new(History::Crashed).await;
+    for destroyed in [&["log/end"][..], &["log/end.copy"], &["log/end", "log/end.copy"]] {
+        let dir = image.unpack(|name, bytes| {
+            if name.starts_with("log") && kind(name) == 1 {
+                bytes.pop();
+            } else if destroyed.iter().any(|destroyed| name == Path::new(destroyed)) {
+                bytes.clear();
+            }
+        });
+        assert!(!image.heals(dir.path()).await, "{destroyed:?}");
+    }
 }
 
 #[tokio::test]

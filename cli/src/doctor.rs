@@ -17,7 +17,7 @@ pub async fn run(args: DoctorArgs) -> anyhow::Result<()> {
     }
     let failed = findings.iter().filter(|finding| finding.status == Severity::Failed);
     let failed: Vec<_> = failed.map(|finding| finding.check.as_str()).collect();
-    ensure!(failed.is_empty(), "`naru up` will not work until these are fixed: {}", failed.join(", "));
+    ensure!(failed.is_empty(), "these checks have failed: {}", failed.join(", "));
     Ok(())
 }
 

@@ -17,13 +17,14 @@ use naru_apiserver::{
     volumes::{BackupBody, BackupPeers},
 };
 use naru_store::{MemberStatus, Role, Store};
+use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::members::{MemberResponse, MemberTransport};
 
 /// The retry delay after an image could not be copied.
 const RETRY: Duration = Duration::from_secs(2);
-/// The number of failed rounds of copying after which a warning is logged.
+/// The number of failed rounds of copying after which the images count as lost.
 const ROUNDS_BEFORE_WARNING: u64 = 5;
 /// The interval at which a member checks for missing images.
 const CHECK_INTERVAL: Duration = Duration::from_mins(1);
@@ -35,11 +36,13 @@ const BACKUP_DEADLINE: Duration = Duration::from_mins(1);
 const COPY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The other members, as sources and replicas of image content.
-pub(super) struct OtherMembers {
+pub(crate) struct OtherMembers {
     pub store: Store,
     pub transport: Arc<MemberTransport>,
     /// The name of this member.
     pub own_name: String,
+    /// The images whose content this member lacks, and has failed to copy for a while. Locked only briefly.
+    pub lost_images: Mutex<Vec<String>>,
 }
 
 impl OtherMembers {
@@ -54,9 +57,15 @@ impl OtherMembers {
                 is_complete &= self.copy(&images, &digest, &mut sources).await;
             }
             failed_rounds = if is_complete { 0 } else { failed_rounds + 1 };
+            let lost = if failed_rounds < ROUNDS_BEFORE_WARNING {
+                Vec::new()
+            } else {
+                images.names_without_content()
+            };
+            self.lost_images.lock().clone_from(&lost);
             if failed_rounds == ROUNDS_BEFORE_WARNING {
                 tracing::warn!(
-                    images = images.names_without_content().join(", "),
+                    images = lost.join(", "),
                     "this member cannot get the content of images; start a member that has it, or import them again"
                 );
             }

@@ -42,7 +42,6 @@ use naru_access::{
 };
 use naru_apimachinery::ApiClient;
 pub use naru_apiserver::api::members::{Candidate, NETWORK_FILE, Welcome};
-pub use naru_apiserver::baseline_violations;
 use naru_apiserver::{
     api::{
         ServerState,
@@ -52,6 +51,7 @@ use naru_apiserver::{
     images::ImageLibrary,
     registry::Registry,
 };
+pub use naru_apiserver::{baseline_violations, images::damaged_blobs};
 pub use naru_backup::{BackupSources, finish_restore};
 use naru_controllers::ControllerSettings;
 use naru_data::{Data, DataSettings, QueueMetrics};
@@ -284,8 +284,12 @@ impl ControlPlane {
         tokio::try_join!(announce(&store, own), catch_up_unless_dismissed(&store))?;
         key_value.start(&supervisor).await?;
         data.start(&supervisor).await?;
-        let others =
-            Arc::new(OtherMembers { store: store.clone(), transport, own_name: settings.name.clone() });
+        let others = Arc::new(OtherMembers {
+            store: store.clone(),
+            transport,
+            own_name: settings.name.clone(),
+            lost_images: parking_lot::Mutex::default(),
+        });
         let images = ImageLibrary::open(&settings.data_dir.join("images"), store.clone()).await;
         let images = Arc::new(images.with_copies(others.clone()));
         let backup_peers = others.clone();
@@ -332,9 +336,9 @@ impl ControlPlane {
             let encrypted = encrypted.clone();
             async move { encrypted.reencrypt_on_key_change().await }
         });
-        let library = images.clone();
+        let (library, sources) = (images.clone(), others.clone());
         supervisor
-            .keep_endless("images of other members", move || others.clone().copy_images(library.clone()));
+            .keep_endless("images of other members", move || sources.clone().copy_images(library.clone()));
         let library = images.clone();
         supervisor.keep_endless("verification of images", move || library.clone().keep_verified());
         let rbac = authorizer.rbac.clone();
@@ -401,6 +405,7 @@ impl ControlPlane {
             name: settings.name.clone(),
             dirs: std::iter::once(&settings.data_dir).chain(&settings.data_store_dir).cloned().collect(),
             pki: pki.clone(),
+            others,
             snapshots: snapshots.map(|snapshots| snapshots.start(state.clone(), client.clone(), &supervisor)),
         });
         let alerts = Arc::new(alerts::LeaderAlerts { state, member: checks.clone(), own_url: url(own) });

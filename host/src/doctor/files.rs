@@ -1,4 +1,4 @@
-//! Verifies the data directory of a stopped cluster or node: its stores, and the small files that have a copy.
+//! Verifies the data directory of a stopped cluster or node: its stores, its images, and the small files that have a copy.
 
 use std::path::Path;
 
@@ -16,7 +16,35 @@ pub fn check(data_dir: &Path) -> Vec<Finding> {
         Ok(stores) => findings.extend(stores.iter().map(|finding| store(data_dir, finding))),
         Err(error) => findings.push(Finding::failed("stores", "they cannot be verified", error.to_string())),
     }
+    findings.extend(images(&data_dir.join("server/images")));
     findings
+}
+
+fn images(dir: &Path) -> Option<Finding> {
+    const CHECK: &str = "images";
+    let finding = match naru_plane::damaged_blobs(dir).as_deref() {
+        Ok([]) => Finding::ok(CHECK, "the cluster's images are intact"),
+        Ok(paths) => Finding::warning(
+            CHECK,
+            summary(&paths.iter().map(|path| format!("{} is corrupted", path.display())).collect::<Vec<_>>()),
+            format!(
+                "delete such files and start the server, which gets them from the others, or else names the images in \
+                 `naru status`; {CHECK_DISK}"
+            ),
+        ),
+        Err(error) => Finding::warning(CHECK, format!("cannot read {}: {error}", dir.display()), CHECK_DISK),
+    };
+    dir.exists().then_some(finding)
+}
+
+/// The first of some problems, and the number of the others.
+fn summary(problems: &[String]) -> String {
+    match problems {
+        [first, others @ ..] if !others.is_empty() => {
+            format!("{first}, and there are {} more findings", others.len())
+        }
+        _ => problems.concat(),
+    }
 }
 
 fn small_files(data_dir: &Path) -> Finding {
@@ -38,11 +66,7 @@ fn small_files(data_dir: &Path) -> Finding {
 
 fn store(data_dir: &Path, StoreFinding { store, problems, remedy }: &StoreFinding) -> Finding {
     let check = format!("store {}", store.label());
-    let details = match &problems[..] {
-        [] => format!("{store} is intact"),
-        [problem] => problem.clone(),
-        [problem, others @ ..] => format!("{problem}, and there are {} more findings", others.len()),
-    };
+    let details = if problems.is_empty() { format!("{store} is intact") } else { summary(problems) };
     match remedy {
         Remedy::NotNeeded => Finding::ok(&check, details),
         Remedy::NextStart => Finding::warning(

@@ -20,7 +20,7 @@ pub enum Severity {
     Skipped,
     /// A cluster starts, but something will not work.
     Warning,
-    /// No cluster starts with the default flags.
+    /// No cluster starts with the default flags, or one of its stores does not.
     Failed,
 }
 

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use naru_tests::{Cluster, DEADLINE, eventually_within};
+use naru_tests::{Cluster, DEADLINE, eventually, eventually_within, sample};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
 const QUERY: [&str; 5] = ["db", "sql", "--app", "shop", "SELECT item FROM orders"];
@@ -94,6 +94,33 @@ fn the_other_stores_work_until_one_with_lost_writes_is_repaired() {
     assert!(cluster.naru(&QUERY).ok().contains("teapot"));
     let status = cluster.naru(&["status"]).stderr;
     assert!(status.contains("has replaced a damaged copy of the data store"), "{status}");
+}
+
+#[tokio::test]
+async fn a_damaged_image_is_named_until_it_is_deployed_again() {
+    let (mut cluster, hello) = (Cluster::start(), sample("hello"));
+    let deploy = ["deploy", &hello.to_string_lossy(), "--name", "shop"];
+    cluster.naru(&deploy).ok();
+    assert_eq!(cluster.stop(), 0);
+    let blobs = server_files(&cluster.data_dir().join("server/images"));
+    for blob in &blobs {
+        fs::File::options().write(true).open(blob).unwrap().write_all_at(b"damage", 100).unwrap();
+    }
+    let findings = on_files(&cluster, "doctor");
+    assert!(findings.contains(&format!("{} is corrupted", blobs[0].display())), "{findings}");
+
+    for blob in &blobs {
+        fs::remove_file(blob).unwrap();
+    }
+    cluster.up();
+    for is_lost in [true, false] {
+        eventually("the status says whether an image is lost", async || {
+            let status = cluster.naru(&["status"]).stderr;
+            if status.contains("has lost the content of the image") == is_lost { Ok(()) } else { Err(status) }
+        })
+        .await;
+        cluster.naru(&deploy).ok();
+    }
 }
 
 #[tokio::test]

@@ -25,7 +25,7 @@ use super::{
     namespaced::{self, UploadSlots},
     superseded,
     upload::{Upload, UploadLimits},
-    verification::Verifier,
+    verification::{BLOBS_DIR, Verifier},
 };
 
 /// How long a node waits for content that this member is still copying.
@@ -559,7 +559,7 @@ impl ImageLibrary {
     }
 
     fn blobs_dir(&self) -> PathBuf {
-        self.dir.join("blobs/sha256")
+        self.dir.join(BLOBS_DIR)
     }
 
     fn blob_path(&self, digest: &str) -> PathBuf {

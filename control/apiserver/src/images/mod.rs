@@ -22,3 +22,4 @@ pub use entry::{Layer, LibraryImage};
 pub use error::LibraryError;
 pub use layers::{MAX_LAYERS, UploadedLayers};
 pub use library::{FrozenImages, ImageCopies, ImageLibrary, Listing};
+pub use verification::damaged_blobs;

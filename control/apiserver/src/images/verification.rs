@@ -17,6 +17,8 @@ use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::{Notify, oneshot};
 
+/// The directory of the blobs, below that of the image store.
+pub const BLOBS_DIR: &str = "blobs/sha256";
 /// How long a verification holds for an unchanged file, so that many nodes that fetch a blob cost only one.
 const VALIDITY: Duration = Duration::from_mins(1);
 
@@ -75,6 +77,20 @@ impl Verifier {
     pub async fn deleted(&self) {
         self.0.deleted.notified().await;
     }
+}
+
+/// The blobs of the image store in `dir` that are damaged or unreadable. Changes nothing, and blocks.
+pub fn damaged_blobs(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = match fs::read_dir(dir.join(BLOBS_DIR)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let mut paths = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    paths.retain(|path| {
+        !File::open(path).and_then(|file| digest_of(&file)).is_ok_and(|digest| path.ends_with(digest))
+    });
+    paths.sort();
+    Ok(paths)
 }
 
 /// Returns whether `file`, which was opened at `path`, was damaged.

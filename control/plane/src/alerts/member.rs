@@ -1,4 +1,4 @@
-//! The problems that only a member itself can see: its disks, its certificates, and the snapshots in its directory.
+//! The problems that only a member itself can see: its disks, its certificates, its images, and the snapshots in its directory.
 
 use std::{
     path::{Path, PathBuf},
@@ -15,7 +15,7 @@ use super::{
     config_maps::{self, MEMBER_PROBLEMS, MEMBER_SNAPSHOTS},
     webhook::CHECK_EVERY,
 };
-use crate::snapshots::ScheduledSnapshots;
+use crate::{image_copies::OtherMembers, snapshots::ScheduledSnapshots};
 
 /// The free space below which a disk counts as full, unless that is more than a tenth of it.
 const MIN_FREE_BYTES: u64 = 1 << 30;
@@ -27,6 +27,7 @@ pub(crate) struct MemberChecks {
     /// The directories of its stores.
     pub dirs: Vec<PathBuf>,
     pub pki: Arc<Pki>,
+    pub others: Arc<OtherMembers>,
     pub snapshots: Option<Arc<ScheduledSnapshots>>,
 }
 
@@ -64,7 +65,19 @@ impl MemberChecks {
             .filter_map(|dir| self.disk_problem(dir))
             .chain(certificates)
             .chain(snapshots)
+            .chain(self.image_problem())
             .collect()
+    }
+
+    fn image_problem(&self) -> Option<Problem> {
+        let lost = self.others.lost_images.lock();
+        let (first, rest) = lost.split_first()?;
+        let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
+        Some(AlertName::MemberUnhealthy.of_host(&self.name).because(format!(
+            "the server {} has lost the content of the image {first}{more}, and gets it from no other server: deploy or import \
+             it again, or remove it with `naru image rm`",
+            self.name
+        )))
     }
 
     /// The reason leaves out the free space, so that it is not rewritten every few seconds.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use kube::{
     Api, Client, Discovery, ResourceExt as _,
     api::{DynamicObject, Patch, PatchParams, PostParams},
@@ -31,18 +31,18 @@ fn read(file: &Path) -> anyhow::Result<String> {
 
 /// Parses a YAML stream as kubectl does. Empty documents are skipped, and lists are replaced by their items.
 fn parse(text: &str) -> anyhow::Result<Vec<DynamicObject>> {
-    let mut objects = Vec::new();
-    for value in yaml_text::read_stream(text)? {
-        match value.get("items") {
-            _ if value.is_null() => {}
-            Some(serde_json::Value::Array(items)) => {
-                for item in items {
-                    objects.push(serde_json::from_value(item.clone())?);
-                }
-            }
-            _ => objects.push(serde_json::from_value(value)?),
-        }
-    }
+    let documents = yaml_text::read_stream(text)?.into_iter().filter(|value| !value.is_null());
+    let values = documents.flat_map(|value| match value.get("items") {
+        Some(serde_json::Value::Array(items)) => items.clone(),
+        _ => vec![value],
+    });
+    let objects: Vec<DynamicObject> = values
+        .zip(1..)
+        .map(|(value, number): (_, usize)| {
+            serde_json::from_value(value).with_context(|| format!("object {number} has no valid `metadata`"))
+        })
+        .collect::<Result<_, _>>()?;
+    ensure!(!objects.is_empty(), "it has no objects");
     Ok(objects)
 }
 
@@ -97,5 +97,10 @@ mod tests {
     #[test]
     fn malformed_yaml_is_refused() {
         assert!(parse("kind: [").is_err());
+        for (text, expected) in
+            [("# Nothing.\n---\n", "no objects"), ("kind: A\n---\nmetadata:\n", "object 2 ")]
+        {
+            assert!(parse(text).unwrap_err().to_string().contains(expected), "{text}");
+        }
     }
 }

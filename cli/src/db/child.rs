@@ -82,6 +82,7 @@ fn confine(needs_files: bool) -> anyhow::Result<()> {
 fn normalize(migrations: &MigrationFiles) -> anyhow::Result<()> {
     let (mut source, target) = (Path::new(SOURCE_FILE), Path::new(TARGET_FILE));
     if !naru_sqlite_vfs::is_database_file(source)? {
+        recode_as_utf8(source)?;
         naru_sqlite_vfs::load_dump(source, Path::new(LOADED_FILE))?;
         std::fs::remove_file(source)?;
         source = Path::new(LOADED_FILE);
@@ -96,6 +97,15 @@ fn normalize(migrations: &MigrationFiles) -> anyhow::Result<()> {
         send(&Report::Migrations(report))?;
     }
     Ok(())
+}
+
+/// PowerShell saves the output of `sqlite3 .dump` as UTF-16. A file that is no text stays, for the error of its loader.
+fn recode_as_utf8(dump: &Path) -> io::Result<()> {
+    let bytes = std::fs::read(dump)?;
+    match naru_project::decode_text(&bytes) {
+        Ok(text) if text.as_bytes() != bytes => std::fs::write(dump, text),
+        _ => Ok(()),
+    }
 }
 
 /// Fails if the application could not apply the migrations that `database` lacks. It would then fail each of its requests.
@@ -232,6 +242,15 @@ impl DataService for Relay {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_dump_in_utf16_becomes_utf8() {
+        let (file, sql) = (tempfile::NamedTempFile::new().unwrap(), "INSERT INTO t VALUES ('Zoë');");
+        let utf16: Vec<u8> = format!("\u{feff}{sql}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+        std::fs::write(&file, utf16).unwrap();
+        recode_as_utf8(file.path()).unwrap();
+        assert_eq!(std::fs::read_to_string(&file).unwrap(), sql);
+    }
 
     #[test]
     fn the_record_knows_a_migration_by_its_name_or_its_content() {

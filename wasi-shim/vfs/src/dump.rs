@@ -38,6 +38,8 @@ pub enum DumpError {
          CRs, as sqlite3 would, run `perl -pi -e 's/\\r$//' FILE`; to keep them, run `echo >> FILE` in a Unix shell"
     )]
     AmbiguousLineBreak { line: usize },
+    #[error(transparent)]
+    Spacing(sql::SpacingError),
     #[error("the dump creates no table")]
     NoTables,
 }
@@ -56,6 +58,7 @@ pub fn load_dump(source: &Path, target: &Path) -> Result<(), VfsError> {
         return Err(DumpError::AmbiguousLineBreak { line }.into());
     }
     let text = unix;
+    sql::check_spacing(&text).map_err(DumpError::Spacing)?;
     let connection = Connection::open(target)?;
     // The tables of an attached database would not be imported.
     connection.set_limit(Limit::SQLITE_LIMIT_ATTACHED, 0)?;
@@ -145,6 +148,7 @@ mod tests {
             (format!("BEGIN;{D1}ROLLBACK; -- due to errors").into(), "ROLLBACK in line 8"),
             (format!("{D1}INSERT INTO items VALUES(1,5);").into(), "line 8 of the dump has failed: UNIQUE"),
             (format!("ATTACH ':memory:' AS other;{D1}").into(), "attached"),
+            (format!("{D1}CREATE TABLE t (a\u{a0}TEXT);").into(), "line 8 has the space"),
             (b"-- Nothing.\n".to_vec(), "no table"),
         ] {
             let error = loaded(dump, "SELECT 'loaded'");

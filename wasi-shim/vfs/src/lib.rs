@@ -38,7 +38,7 @@ pub use large::{MAINTENANCE_TIMEOUT, MAX_SCRATCH_BYTES, Maintenance, Progress, S
 pub use rusqlite;
 pub use script::{ScriptError, Table, run_script, with_unix_line_endings};
 pub use session::{Freshness, Session};
-pub use sql::{Intent, begins_with, is_vacuum, split as split_statements};
+pub use sql::{Intent, SpacingError, begins_with, check_spacing, is_vacuum, split as split_statements};
 
 /// The start of the reason of a restore point that precedes a migration. The migration's name follows.
 pub const BEFORE_MIGRATION: &str = "before the migration ";

@@ -57,6 +57,8 @@ pub async fn run_script(
     }
     // A single statement from the command line may have no other line break than those of its values.
     let script = if sql.contains(";\r\n") { with_unix_line_endings(sql) } else { sql.into() };
+    sql::check_spacing(&script)
+        .map_err(|error| ScriptError::Statement(VfsError::Invalid(error.to_string())))?;
     let statements = sql::split(&script);
     let transaction = implicit_transaction(&statements);
     let line = |index: usize| sql::line_number(&script, statements[index]);

@@ -35,6 +35,35 @@ impl Intent {
     }
 }
 
+/// A character that a reader of a script takes for white space, and SQLite does not.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SpacingError {
+    #[error(
+        "line {line} has the space {character:?}, which SQLite would make part of a name: use a plain space"
+    )]
+    UnusualSpace { line: usize, character: char },
+    #[error(
+        "the comment in line {line} ends in a lone CR, so SQLite would ignore the text after it: save the file with LF or CRLF"
+    )]
+    LoneCarriageReturn { line: usize },
+}
+
+/// Refuses a script that SQLite would run, but not as it looks. Quoted text may have any character.
+pub fn check_spacing(script: &str) -> Result<(), SpacingError> {
+    let mut rest = script;
+    while let Some(character) = rest.chars().next() {
+        let (token, after) = rest.split_at(token_length(rest));
+        if character.is_whitespace() && !character.is_ascii() {
+            return Err(SpacingError::UnusualSpace { line: line_number(script, token), character });
+        }
+        if token.starts_with("--") && token.trim_end().contains('\r') {
+            return Err(SpacingError::LoneCarriageReturn { line: line_number(script, token) });
+        }
+        rest = after;
+    }
+    Ok(())
+}
+
 /// Whether a script has one statement, which is `VACUUM`.
 pub fn is_vacuum(script: &str) -> bool {
     begins_with(script, "VACUUM") && split(script).len() == 1
@@ -133,6 +162,14 @@ mod tests {
         ] {
             assert_eq!(Intent::of(sql), intent, "{sql}");
         }
+    }
+
+    #[test]
+    fn spacing_that_sqlite_would_misread_is_refused() {
+        let space = SpacingError::UnusualSpace { line: 2, character: '\u{a0}' };
+        assert_eq!(check_spacing("CREATE TABLE t (\nname\u{a0}TEXT)"), Err(space));
+        assert_eq!(check_spacing("-- a\rSELECT 1;\r"), Err(SpacingError::LoneCarriageReturn { line: 1 }));
+        assert_eq!(check_spacing("-- a\u{a0}b\r\nSELECT\r'\u{a0}--\ra', [a\u{a0}b]; -- c\r"), Ok(()));
     }
 
     #[test]

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use naru_sqlite_vfs::{begins_with, split_statements};
+use naru_sqlite_vfs::{begins_with, check_spacing, split_statements};
 use rusqlite::{Connection, config::DbConfig, fallible_iterator::FallibleIterator as _};
 
 use super::statement;
@@ -25,6 +25,7 @@ type Orphans = BTreeMap<(String, String), String>;
 
 /// Needs a transaction. It reports no violations of foreign keys: the caller checks those afterwards.
 pub fn run(connection: &Connection, sql: &str) -> Result<(), DatabaseError> {
+    check_spacing(sql).map_err(|error| DatabaseError::Server(error.to_string()))?;
     let (mut has_actions, mut orphans) = (true, Orphans::new());
     // Drizzle turns the keys on again after the first of several rebuilds.
     let mut is_rebuilding = false;

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow};
+use naru_oci_fallback::host_architecture;
 use tokio::process::Command;
 
 use super::files::{APP_DIR, Mapping};
@@ -19,10 +20,17 @@ use crate::{
 pub const OFFICIAL_BASE: &str = "alpine:3";
 const PROGRAMS_DIR: &str = "/naru";
 const PROGRAM: &str = "server";
-/// The usual directories of a server among several programs.
+/// A line with the module and the directory of each program.
+const MAIN_PACKAGE_FORMAT: &str = r#"{{if eq .Name "main"}}{{.Module.Path}} {{.Dir}}{{end}}"#;
+/// The usual directories of a server among several programs. Otherwise it is the one with the module's name.
 const SERVER_DIRS: [&str; 4] = ["server", "web", "api", "app"];
-/// Without cgo, this package compiles, and then fails every query.
+/// Without cgo, this package compiles, and then fails every query. So it is the only one for which cgo is on.
 const CGO_SQLITE: &str = "github.com/mattn/go-sqlite3";
+/// A static program with cgo needs no library of the base image, unless it resolves names in C or loads extensions.
+const CGO_FLAGS: [&str; 2] = [
+    "-tags=timetzdata,netgo,osusergo,sqlite_omit_load_extension",
+    "-ldflags=-linkmode=external -extldflags=-static",
+];
 
 impl Go {
     pub(super) async fn build(&self, base: &BaseImage) -> anyhow::Result<ServerParts> {
@@ -36,13 +44,22 @@ impl Go {
         let package = self.main_package(base).await?;
         let imports =
             process::output("go list", self.go(base, &["list", "-e", "-deps"]).arg(&package)).await?;
-        if imports.lines().any(|import| import == CGO_SQLITE) {
-            return Err(refusal(&format!("{CGO_SQLITE} needs cgo, unlike modernc.org/sqlite")));
-        }
         let program = output::create_build_dir(&self.dir)?.join(PROGRAM);
-        let mut build = self.go(base, &["build", "-trimpath", "-tags=timetzdata"]);
+        let mut build = self.go(base, &["build", "-trimpath"]);
+        let remedy = if imports.lines().any(|import| import == CGO_SQLITE) {
+            if base.architecture != host_architecture() {
+                return Err(refusal(&format!(
+                    "{CGO_SQLITE} needs cgo, and the nodes have another processor"
+                )));
+            }
+            build.env("CGO_ENABLED", "1").args(CGO_FLAGS);
+            "go-sqlite3 needs a C compiler and a static C library on this host, or a Dockerfile"
+        } else {
+            build.arg("-tags=timetzdata");
+            "code that needs cgo needs a Dockerfile"
+        };
         let built = process::run("go build", build.arg("-o").arg(&program).arg(&package)).await;
-        built.map_err(|error| anyhow!("{error:#}; code that needs cgo needs a Dockerfile"))?;
+        built.map_err(|error| anyhow!("{error:#}; {remedy}"))?;
 
         let mut files = Mapping::new(&self.dir, APP_DIR).project_layer(&self.dir)?;
         files.retain(|_, entry| !entry.source().is_some_and(|path| has_extension(path, &["go"])));
@@ -72,13 +89,19 @@ impl Go {
         if let Some(entry) = &self.entry {
             return Ok(self.dir.join(entry));
         }
-        let mut list = self.go(base, &["list", "-e", "-f", r#"{{if eq .Name "main"}}{{.Dir}}{{end}}"#]);
+        let mut list = self.go(base, &["list", "-e", "-f", MAIN_PACKAGE_FORMAT]);
         let listed = process::output("go list", list.arg("./...")).await?;
-        let dirs: Vec<_> = listed.lines().filter_map(|line| Path::new(line).canonicalize().ok()).collect();
-        let usual: Vec<_> =
-            dirs.iter().filter(|dir| SERVER_DIRS.iter().any(|name| dir.ends_with(name))).collect();
+        let programs = listed.lines().filter_map(|line| {
+            let (module, dir) = line.split_once(' ')?;
+            Some((module.rsplit('/').next()?, Path::new(dir).canonicalize().ok()?))
+        });
+        let (modules, dirs): (Vec<_>, Vec<_>) = programs.unzip();
+        let only = |names: &[&str]| {
+            let mut named = dirs.iter().filter(|dir| names.iter().any(|name| dir.ends_with(name)));
+            named.next().filter(|_| named.next().is_none())
+        };
         let found = dirs.iter().find(|dir| dirs.len() == 1 || **dir == self.dir);
-        let found = found.or_else(|| usual.first().copied().filter(|_| usual.len() == 1));
+        let found = found.or_else(|| only(&SERVER_DIRS)).or_else(|| only(&modules));
         found.cloned().ok_or_else(|| {
             refusal(&format!(
                 "the module has {} programs that build without cgo, none is plainly its server, and naru.toml names none as `entry`",

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::bail;
+use anyhow::ensure;
 use naru_application::{ApplicationSpec, Exposure};
 use naru_project::Plan;
 
-use crate::application::api::ApplicationApi;
+use crate::{application::api::ApplicationApi, output};
 
 /// `secrets` are those that the deployment sets.
 pub async fn check(
@@ -19,9 +19,7 @@ pub async fn check(
     let is_public = spec.expose.unwrap_or_default() == Exposure::Public;
     let Some(project) = project.filter(|project| is_public && project.is_django()) else { return Ok(()) };
     let has_own_server = !project.has_dockerfile() && spec.version.args.is_empty();
-    if has_own_server && spec.hosts.iter().all(|host| host.ends_with(".localhost")) {
-        return Ok(());
-    }
+    let is_local = has_own_server && spec.hosts.iter().all(|host| host.ends_with(".localhost"));
     // The values of earlier secrets are not read, and any variable may come from other Secrets or a patch.
     let (stored, has_unseen) =
         (api.secret_names().await?, !spec.secrets.is_empty() || spec.version.pod_template_patch.is_some());
@@ -29,11 +27,15 @@ pub async fn check(
         None if has_unseen || stored.contains(name) => Some(String::new()),
         secret => secret.or_else(|| spec.version.env.get(name)).cloned(),
     };
-    if let Some(file) = project.django_debug_file(variable)? {
-        bail!(
-            "DEBUG is on in {file}, so Django would show its settings and code to visitors: set DEBUG = False, or deploy \
-             with `--expose private`"
-        );
-    }
+    let Some(file) = project.django_debug_file(variable)? else { return Ok(()) };
+    ensure!(
+        is_local,
+        "DEBUG is on in {file}, so Django would show its settings and code to visitors: set DEBUG = False, or deploy with \
+         `--expose private`"
+    );
+    eprintln!(
+        "naru: warning: DEBUG is on in {}, so Django serves only names under .localhost, and shows its code there",
+        output::printable(&file, &[])
+    );
     Ok(())
 }

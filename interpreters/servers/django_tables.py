@@ -54,8 +54,6 @@ def is_lost_file() -> bool:
 
     if sys.platform != "linux" or connection.vendor != "sqlite":
         return False
-    if getattr(sys.modules.get("usercustomize"), "INSTALLED", None):
-        connection.ensure_connection()  # `kept_files.py` then moves the file to the volume.
     path = os.path.realpath(connection.settings_dict["NAME"])
     with open("/proc/self/mounts") as mounts:
         volumes = [line.split()[1].replace("\\040", " ") for line in mounts]
@@ -148,7 +146,7 @@ def main(owner: str | None, entry: str | None, manage: str | None) -> None:
         return
     if is_lost_file():
         name = connection.settings_dict["NAME"]
-        remedy = f"{name} is not on a volume: put it into a directory of its own, and give that as --storage-path"
+        remedy = f"{name} is not on a volume: give its directory as --storage-path"
         if owner and first_gap():
             sys.exit(f"the database lacks tables, and cannot keep any, since {remedy}; {DECLINE}")
         print(f"warning: nothing is migrated, since {remedy}")

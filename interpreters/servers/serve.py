@@ -4,7 +4,6 @@ import importlib
 import inspect
 import os
 import sys
-from pathlib import Path
 
 # The project's own version of a package comes first.
 sys.path.insert(0, os.getcwd())
@@ -36,12 +35,15 @@ def with_static_files(application, is_asgi):
     return (handlers.ASGIStaticFilesHandler if is_asgi else handlers.StaticFilesHandler)(application)
 
 
-def keep_django_uploads() -> None:
-    """The database has their names, so they must last as long as it does."""
-    settings = getattr(sys.modules.get("django.conf"), "settings", None)
-    kept_files = getattr(sys.modules.get("usercustomize"), "INSTALLED", None)
-    if kept_files and settings is not None and settings.configured and settings.MEDIA_ROOT:
-        kept_files.keep(Path(settings.MEDIA_ROOT), is_dir=True)
+def log_refused_writes() -> None:
+    """Without DEBUG, Django prints no errors. The node finds a refused write in the log, and `naru status` names it."""
+
+    def log(**_: object) -> None:
+        if isinstance(error := sys.exc_info()[1], PermissionError):
+            print(f"PermissionError: {error}", file=sys.stderr)
+
+    if signals := sys.modules.get("django.core.signals"):
+        signals.got_request_exception.connect(log, weak=False)
 
 
 def allow_local_names() -> None:
@@ -62,7 +64,7 @@ def main(reference):
     if rejection := naru_django_hosts.rejection():
         sys.exit(rejection)
     naru_django_hosts.keep_debug_pages_local()
-    keep_django_uploads()
+    log_refused_writes()
     is_asgi = inspect.iscoroutinefunction(application) or inspect.iscoroutinefunction(application.__call__)
     application = with_static_files(application, is_asgi)
     uvicorn.run(

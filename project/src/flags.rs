@@ -47,7 +47,7 @@ pub struct DeploymentArgs {
     /// A directory of the container that the claim keeps, beside each VOLUME of the image. May be repeated.
     #[arg(long, value_name = "PATH", value_parser = checks::container_dir)]
     pub storage_path: Vec<String>,
-    /// Add nothing to the claim, for an image whose VOLUME need not last. Give it for each version.
+    /// Add nothing to the claim, since neither a VOLUME nor the files that a server writes need to last. Give it for each version.
     #[arg(long, conflicts_with_all = ["storage", "storage_path"])]
     pub no_storage: bool,
     /// Deploy although Naru does not provide this import or binding, such as acme:mail/send or AI. A call of it fails. May be repeated.

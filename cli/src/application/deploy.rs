@@ -219,8 +219,8 @@ impl LinuxTarget for LinuxDeployment<'_> {
         })
     }
 
-    fn needs_read_only_files(&self, uses_sqlite: bool) -> bool {
-        self.inputs.would_keep_sqlite(uses_sqlite)
+    fn needs_read_only_files(&self) -> bool {
+        !self.inputs.declines_storage()
     }
 }
 
@@ -236,9 +236,7 @@ async fn announce_linux(plan: &Plan, cluster: Option<&Cluster>) -> anyhow::Resul
             );
         }
         eprintln!("naru: {name} runs as a Linux container, because {reason}");
-        eprintln!(
-            "naru: so it shares its node's kernel, has none of Naru's stores, and keeps files only in a --storage-path"
-        );
+        eprintln!("naru: so it shares its node's kernel, and has none of Naru's stores");
     }
     Ok(())
 }

@@ -13,17 +13,19 @@ const VOLUME_OUTDATED: &str = "VolumeOutdated";
 pub const DATABASE_NOT_KEPT: &str = "DatabaseNotKept";
 /// The reason of the event about an Application whose database has lost restore points early.
 pub const HISTORY_SHORTENED: &str = "HistoryShortened";
-const REASONS: [&str; 10] = [
+const REASONS: [&str; 12] = [
     "BrokerUnavailable",
     "DatabaseLimitExceeded",
     DATABASE_NOT_KEPT,
     "DatabaseUnavailable",
     "EgressDenied",
     FAILED_MOUNT,
+    "FileNotUpdated",
     FILES_NOT_KEPT,
     HISTORY_SHORTENED,
     "MessageDropped",
     VOLUME_OUTDATED,
+    "WriteRefused",
 ];
 /// Nodes repeat the event of a lasting failure every five minutes.
 const RECENT: SignedDuration = SignedDuration::from_mins(10);

@@ -35,6 +35,9 @@ use super::{
     sandbox::{Sandbox, host_name},
 };
 
+/// The directory with an application's own files. A volume of its claim there gets the files of a Linux image.
+pub(super) const PROJECT_DIR: &str = "/app";
+
 /// Runs containers of one kind.
 #[async_trait]
 pub(super) trait Backend: Send + Sync + 'static {
@@ -54,6 +57,16 @@ pub(super) trait Backend: Send + Sync + 'static {
     /// Whether [`Self::create`] copies the image's files to [`Self::changes_dir`].
     fn copies_image(&self) -> bool {
         false
+    }
+
+    /// The working directory of a Linux container.
+    fn working_dir(&self, _container_id: &str) -> Option<PathBuf> {
+        None
+    }
+
+    /// The files in a volume at [`PROJECT_DIR`] that keep the application's content, and not the image's new one.
+    fn conflicting_files(&self, _container_id: &str) -> Vec<PathBuf> {
+        Vec::new()
     }
 
     /// Does the slow work of creating this image's first container ahead of time. Failures are left for that container

@@ -49,6 +49,7 @@ mod mounts; // Mounts whose host paths are resolved once.
 mod oom_killer; // Kills WebAssembly containers before the kernel kills their worker.
 mod pods; // All sandboxes and containers.
 mod process; // Locks, socket, parent process.
+mod project_files; // Warns of refused writes among an application's own files.
 mod sandbox; // The record of a pod.
 mod settings;
 mod streaming_server; // The URLs of CRI's Exec, Attach and PortForward.
@@ -222,7 +223,7 @@ async fn serve_until(
         never = log_archive::keep_collecting(&pods) => match never {},
         never = log_archive::keep_flushing(pods.network.telemetry()) => match never {},
         never = log_archive::keep_saving_clock(&settings.data_dir) => match never {},
-        never = unkept_files::run(&pods, &wasm.warnings) => match never {},
+        never = unkept_files::run(&pods) => match never {},
         never = oom_killer::run(&pods) => match never {},
         Some(never) = OptionFuture::from(host.as_ref().map(|host| host.keep_repaired(&pods, &wasm.warnings))) => {
             match never {}
@@ -343,7 +344,7 @@ async fn open(
         Ok((linux, left)) => (Ok(Arc::new(linux)), Some(left)),
         Err(reason) => (Err(reason), None),
     };
-    let pods = Arc::new(Pods::new(images, network, wasm.clone(), linux, plugins));
+    let pods = Arc::new(Pods::new(images, network, wasm.clone(), wasm.warnings.clone(), linux, plugins));
     if let Some(left) = left {
         pods.adopt(left).await;
     }

@@ -40,8 +40,9 @@ use super::{
     events::Events,
     image_volumes,
     linux::{Linux, PodPlugins, SandboxNetwork},
-    log_tail, messages,
+    log_tail, messages, project_files,
     sandbox::{Sandbox, is_host_network},
+    warnings::Warnings,
 };
 
 /// The grace period of containers that are stopped with their sandbox or by their removal.
@@ -55,6 +56,7 @@ pub(super) struct Pods {
     pub network: Network,
     pub events: Events,
     pub wasm: Arc<dyn Backend>,
+    pub warnings: Warnings,
     /// The backend for Linux containers, or the reason why there is none.
     pub linux: Result<Arc<Linux>, String>,
     /// Tasks that outlive the call that has started them. The shutdown gives them as much time as calls in flight.
@@ -87,6 +89,7 @@ impl Pods {
         images: ImageStore,
         network: Network,
         wasm: Arc<dyn Backend>,
+        warnings: Warnings,
         linux: Result<Arc<Linux>, String>,
         plugins: Option<Arc<PodPlugins>>,
     ) -> Self {
@@ -97,6 +100,7 @@ impl Pods {
             network,
             events,
             wasm,
+            warnings,
             linux,
             tasks,
             sandbox_changes,
@@ -754,6 +758,7 @@ impl Pods {
         if let Some(address) = container.sandbox.own_address {
             self.network.traffic(address.into()).set_recorder(&container.sandbox.recorder);
         }
+        project_files::warn_of_conflicts(&container, &self.warnings);
         tokio::spawn(async move {
             let status = tokio::select! {
                 status = running.wait() => status,
@@ -762,6 +767,7 @@ impl Pods {
             };
             drop(running);
             log_tail::finish(&container).await;
+            project_files::warn_of_refusal(&container, 0, &self.warnings).await;
             container.set_exited(status);
             self.record_idleness(&container.sandbox);
             self.send_event(&container.sandbox.id, &container.id, ContainerEventType::ContainerStoppedEvent);

@@ -17,7 +17,7 @@ use naru_files::find_file;
 use naru_model::telemetry::APPLICATION_TRACK;
 use rustix::fs::{Mode, OFlags};
 
-use crate::{clock, container::Container, pods::Pods, warnings::Warnings};
+use crate::{clock, container::Container, pods::Pods, project_files, warnings::Warnings};
 
 const DATABASE_NOT_KEPT: &str = "DatabaseNotKept";
 const FILES_NOT_KEPT: &str = "FilesNotKept";
@@ -47,9 +47,11 @@ struct Searches {
     warned: Option<(&'static str, Instant)>,
     /// The container's CPU time at the last search, if it was idle then.
     idle_cpu_time: Option<Duration>,
+    /// The bytes of its log that have been searched for refused writes.
+    log_offset: u64,
 }
 
-pub async fn run(pods: &Pods, warnings: &Warnings) -> Infallible {
+pub async fn run(pods: &Pods) -> Infallible {
     let mut known = HashMap::<String, Searches>::new();
     loop {
         tokio::time::sleep(SEARCH_INTERVAL).await;
@@ -57,7 +59,7 @@ pub async fn run(pods: &Pods, warnings: &Warnings) -> Infallible {
         for container in pods.containers() {
             if container.sandbox.config.labels.contains_key(APPLICATION_TRACK) {
                 let mut searches = earlier.remove(&container.id).unwrap_or_default();
-                searches.check(&container, warnings).await;
+                searches.check(&container, &pods.warnings).await;
                 known.insert(container.id.clone(), searches);
             }
         }
@@ -71,6 +73,9 @@ impl Searches {
         // A node may have thousands of idle containers.
         let idle_cpu_time = if running.is_idle() { Some(running.usage().await.cpu_time) } else { None };
         let is_unchanged = idle_cpu_time.is_some() && idle_cpu_time == self.idle_cpu_time;
+        if !is_unchanged {
+            self.log_offset = project_files::warn_of_refusal(container, self.log_offset, warnings).await;
+        }
         if (is_unchanged && !is_due) || matches!(self.warned, Some((DATABASE_NOT_KEPT, _))) {
             return;
         }

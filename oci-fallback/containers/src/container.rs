@@ -56,6 +56,8 @@ pub struct Container {
 pub(crate) struct Definition {
     pub spec: ContainerSpec,
     pub identity: Identity,
+    #[serde(default)]
+    pub conflicting_files: Vec<PathBuf>,
 }
 
 /// The container's state record, written by the monitor.
@@ -115,6 +117,11 @@ impl Container {
     /// The user of the container's program.
     pub fn identity(&self) -> &Identity {
         &self.known.identity
+    }
+
+    /// The files in [`ContainerSpec::project_mount`] that keep a container's content, although the image has new content for them.
+    pub fn conflicting_files(&self) -> &[PathBuf] {
+        &self.known.conflicting_files
     }
 
     pub async fn start(&self) -> Result<(), Error> {

@@ -25,6 +25,7 @@ use crate::{
     monitor::{ContainerSettings, Role},
     namespaces,
     oci_runtime::{OciRuntime, PATH, is_readable_within},
+    project_volume,
     protocol::Reply,
     rootfs, seed,
     spec::Namespace,
@@ -224,8 +225,9 @@ impl ContainersInner {
         }
         let identity = user::resolve(&spec.user, &root)?;
         seed::fill_new_volumes(&spec, &identity, &root)?;
+        let project = project_volume::prepare(&spec, &identity, &root, dir)?;
         // The volumes must live until the OCI runtime has mounted them.
-        let _volumes = ImageVolumes::add(&mut spec, &root, &dir.join(dir::VOLUMES))?;
+        let _volumes = ImageVolumes::add(&mut spec, &project.image_dirs, &root, &dir.join(dir::VOLUMES))?;
         let cgroup = self.cgroup_path(&spec);
         let config = bundle::config(&spec, &identity, &root, &cgroup, &self.cgroups)?;
         let role = Role::Container(ContainerSettings {
@@ -239,7 +241,7 @@ impl ContainersInner {
             log_root: spec.log_root.clone(),
             shares_pids: spec.pid != Namespace::Private,
         });
-        let known = Definition { spec, identity };
+        let known = Definition { spec, identity, conflicting_files: project.conflicts };
         dir::write_json(dir, dir::SPEC, &known)
             .and_then(|()| dir::write_json(dir, dir::CONFIG, &config))
             .tried(|| format!("write to {}", dir.display()))?;

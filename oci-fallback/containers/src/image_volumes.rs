@@ -35,9 +35,15 @@ pub(crate) struct ImageVolumes {
 
 impl ImageVolumes {
     /// Creates the volumes in `dir`, and adds them to the mounts of `spec`. Skips volumes at or below one of its
-    /// mounts: they would hide a part of it, and persistent data would be deleted with the container.
-    pub fn add(spec: &mut ContainerSpec, root: &Path, dir: &Path) -> Result<Self, Error> {
-        if spec.image_volumes.len() > MAX_VOLUMES {
+    /// mounts: they would hide a part of it, and persistent data would be deleted with the container. The directories
+    /// `uncovered` are meant to do so, and become volumes, too.
+    pub fn add(
+        spec: &mut ContainerSpec,
+        uncovered: &[PathBuf],
+        root: &Path,
+        dir: &Path,
+    ) -> Result<Self, Error> {
+        if spec.image_volumes.len() + uncovered.len() > MAX_VOLUMES {
             return Err(Error::Invalid(format!("the image has more than {MAX_VOLUMES} volumes")));
         }
         let mounted = spec.mounts.iter().map(|mount| normalized(&mount.destination));
@@ -55,6 +61,12 @@ impl ImageVolumes {
             };
             let source = dir.join(mounts.len().to_string());
             volumes.make(handle.as_ref(), &source).tried(what)?;
+            mounts.push(Mount::bind(source, path));
+        }
+        for path in uncovered {
+            let what = || format!("mount the image's directory {}", path.display());
+            let source = dir.join(mounts.len().to_string());
+            volumes.make(Some(&open_dir(root, path).tried(what)?), &source).tried(what)?;
             mounts.push(Mount::bind(source, path));
         }
         spec.mounts.splice(..0, mounts);

@@ -49,6 +49,7 @@ mod implicit_dirs; // Owners of directories that a layer does not list.
 pub mod monitor; // The process beside each container.
 mod namespaces; // Namespaces that the containers of a sandbox share.
 mod oci_runtime; // The command line of OCI runtimes.
+mod project_volume; // A volume in place of the directory with a program's own files.
 mod protocol; // Messages between a container's clients and its monitor.
 mod rootfs; // Root file systems, and files in them that are not to be trusted.
 mod seccomp; // The default system call filter.

@@ -24,9 +24,9 @@ const COPYING: &str = ".naru-copying";
 /// Its name once the copy is on disk. If it is left over, the rest of its entries is moved up.
 const COPIED: &str = ".naru-copied";
 // The limits for all volumes of a container. Hard links and holes make a copy larger than its image.
-const MAX_BYTES: u64 = 1 << 30;
-const MAX_FILES: u32 = 100_000;
-const MAX_DEPTH: u32 = 64;
+pub(crate) const MAX_BYTES: u64 = 1 << 30;
+pub(crate) const MAX_FILES: u32 = 100_000;
+pub(crate) const MAX_DEPTH: u32 = 64;
 const SET_GROUP_ID: u32 = 0o2000;
 
 /// The amount that has been copied.
@@ -192,7 +192,7 @@ fn copy_metadata(metadata: &Metadata, target: &File) -> io::Result<()> {
     target.set_permissions(Permissions::from_mode(metadata.mode() & mask))
 }
 
-fn open_dir(path: &Path) -> io::Result<File> {
+pub(crate) fn open_dir(path: &Path) -> io::Result<File> {
     File::options().read(true).custom_flags(libc::O_DIRECTORY | libc::O_NOFOLLOW).open(path)
 }
 

@@ -32,6 +32,10 @@ pub struct ContainerSpec {
     /// The destinations of mounts that get an owner if they are empty. Those among `image_volumes` also get the image's files.
     #[serde(default)]
     pub seeded_mounts: Vec<PathBuf>,
+    /// The destination of a mount that gets the image's files before each start, except those that a container has written. Only
+    /// containers of one image can use its source at a time. It has no effect on one of `image_volumes`.
+    #[serde(default)]
+    pub project_mount: Option<PathBuf>,
     pub capabilities: Capabilities,
     pub seccomp: Seccomp,
     pub no_new_privileges: bool,
@@ -86,6 +90,7 @@ impl ContainerSpec {
             mounts: Vec::new(),
             image_volumes: Vec::new(),
             seeded_mounts: Vec::new(),
+            project_mount: None,
             capabilities: Capabilities::default(),
             seccomp: Seccomp::Default,
             no_new_privileges: false,

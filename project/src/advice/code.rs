@@ -50,14 +50,6 @@ const SQLITE: [&str; 12] = [
     "SqliteDatabase(",
 ];
 
-/// A server's own use of SQLite.
-pub struct LocalSqlite {
-    /// The first source file that shows it.
-    pub file: String,
-    /// All of the server's source code, which may name the database's directory.
-    pub code: String,
-}
-
 /// The source files of a project, each as its relative path and its text, without lines of comments.
 pub struct Code(Vec<(String, String)>);
 
@@ -155,12 +147,9 @@ impl Code {
         self.find(&STORES)
     }
 
-    pub fn sqlite(&self) -> Option<LocalSqlite> {
-        let (file, _) = self.find(&SQLITE)?;
-        Some(LocalSqlite {
-            file: file.to_owned(),
-            code: self.0.iter().map(|(_, code)| code.as_str()).collect(),
-        })
+    /// The first file that uses SQLite.
+    pub fn sqlite(&self) -> Option<&str> {
+        self.find(&SQLITE).map(|(file, _)| file)
     }
 
     /// [`Code::fixed_port`] as a guess, or else `default`.

@@ -1,4 +1,4 @@
-//! Finds a server that uses a plain file as its database. It works until its container stops.
+//! Finds a server that uses a plain file as its database. A miss loses nothing, since a server without a volume cannot write its files.
 
 use std::{collections::BTreeMap, path::Path, sync::LazyLock};
 
@@ -10,64 +10,78 @@ use crate::{
     tree::{Tree, has_extension},
 };
 
-/// Texts by which code writes a whole file. Quotes are double.
-const WRITES: [&str; 8] =
-    ["writeFile", "writeJson", "JSONFile", "FileSync(", "WriteFile(", "json.dump(", ", \"w\"", "TinyDB("];
+/// Texts by which code writes a file. Quotes are double.
+const WRITES: [&str; 15] = [
+    "writeFile",
+    "appendFile",
+    "writeJson",
+    "JSONFile",
+    "FileSync(",
+    "Datastore",
+    "WriteFile(",
+    "os.Create(",
+    "os.O_APPEND",
+    "os.O_CREATE",
+    "bolt.Open(",
+    "buntdb.Open(",
+    "json.dump(",
+    ", \"w\"",
+    "TinyDB(",
+];
 /// The words in the paths of code that runs before the server, or beside it.
 const TOOL_WORDS: [&str; 9] =
     ["build", "config", "generate", "gulpfile", "script", "scripts", "seed", "swagger", "tools"];
 /// The words in the names of files that describe an application.
-const DESCRIPTION_WORDS: [&str; 7] =
-    ["cache", "config", "credentials", "manifest", "openapi", "package", "swagger"];
-/// The formats other than JSON in which Python code keeps data.
-const EXTENSIONS: [&str; 4] = ["csv", "pickle", "pkl", "txt"];
+const DESCRIPTION_WORDS: [&str; 8] =
+    ["cache", "config", "credentials", "manifest", "openapi", "package", "robots", "swagger"];
+/// The formats other than JSON in which code keeps data.
+const EXTENSIONS: [&str; 5] = ["csv", "db", "pickle", "pkl", "txt"];
 /// The words in the names of text files that need not last.
 const LOG_WORDS: [&str; 6] = ["debug", "error", "errors", "log", "logs", "temp"];
 
-/// A JSON file whose name stands in a source file that writes files, or another file in which Python code keeps data.
+/// A file of data whose name stands in a source file that writes files.
 pub struct DataFile {
     pub place: Place,
     name: String,
-    /// Whether the project has a file of that name, and each other such file that the source file names.
-    pub is_shipped: bool,
 }
 
 impl DataFile {
     pub fn find(tree: &Tree, code: &Code) -> Option<Self> {
         let mut sources = code.files().filter(|(file, _)| !has_word(file, &TOOL_WORDS));
-        let (file, paths) = sources.find_map(|(file, text)| {
-            let mut paths = json_paths(text);
+        let (file, path) = sources.find_map(|(file, text)| {
+            let mut paths = written_paths(text);
             if has_extension(Path::new(file), &["py"]) {
+                paths.retain(|path| has_extension(Path::new(path), &["json"]));
                 paths.extend(opened_paths(text));
             }
-            paths.retain(|path| !path.starts_with("/tmp/") && !has_word(path, &DESCRIPTION_WORDS));
-            (!paths.is_empty()).then_some((file, paths))
+            let is_data = |path: &&str| {
+                !path.starts_with("/tmp/")
+                    && !has_word(path, &DESCRIPTION_WORDS)
+                    && !has_word(path, &LOG_WORDS)
+            };
+            Some((file, paths.into_iter().find(is_data)?))
         })?;
-        let own: Vec<_> = tree.files(|_| true).collect();
-        let is_shipped = |path: &&str| own.iter().any(|own| own.file_name() == Path::new(path).file_name());
-        let path = *paths.first()?;
         Some(Self {
             place: Place::of_text(tree, file, &[path]),
             name: Path::new(path).file_name()?.to_str()?.into(),
-            is_shipped: paths.iter().all(is_shipped),
         })
     }
 
     /// A clause.
-    pub fn problem(&self) -> String {
-        format!("the server seems to keep data in {}, which its container loses whenever it stops", self.name)
+    pub fn describe(&self) -> String {
+        format!("{} seems to keep data in {}", self.place, self.name)
     }
 }
 
-/// The JSON files that a source file names, if it writes any file.
-fn json_paths(text: &str) -> Vec<&str> {
-    static PATH: LazyLock<Regex> =
-        LazyLock::new(|| Regex::new(r#""([\w./-]*\w\.json)""#).expect("it is valid"));
-    let writes = || {
-        let text = text.replace("readFileSync(", "");
-        WRITES.iter().any(|write| text.contains(write))
-    };
-    if !text.contains(".json\"") || !writes() {
+/// The JSON files and those with one of [`EXTENSIONS`] that a source file names, if it writes any file.
+fn written_paths(text: &str) -> Vec<&str> {
+    static PATH: LazyLock<Regex> = LazyLock::new(|| {
+        Regex::new(&format!(r#"["`}}]([\w./-]*\w\.(?:json|{}))["`]"#, EXTENSIONS.join("|")))
+            .expect("it is valid")
+    });
+    let is_write =
+        |write: &&str| text.match_indices(write).any(|(start, _)| !text[..start].ends_with("read"));
+    if !WRITES.iter().any(is_write) {
         return Vec::new();
     }
     PATH.captures_iter(text).map(|found| found.extract::<1>().1[0]).collect()
@@ -88,7 +102,6 @@ fn opened_paths(text: &str) -> Vec<&str> {
     }
     modes.retain(|path, used| {
         has_extension(Path::new(path), &EXTENSIONS)
-            && !has_word(path, &LOG_WORDS)
             && (used.contains('a') || (used.contains('w') && used.contains('r')))
     });
     modes.into_keys().collect()
@@ -113,20 +126,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_file_has_data_if_python_appends_to_it_or_reads_it_back() {
-        for (code, expected) in [
-            ("open('guests.txt', 'r')\nopen('guests.txt', 'w')", Some(true)),
-            ("FILE = 'data/rows.csv'\nopen(FILE)\nopen(FILE, mode='w', newline='')", Some(false)),
-            ("open('guests.txt', 'a+')", Some(true)),
-            ("open('guests.txt')\nopen('export.csv', 'w')", None),
-            ("open('error_log.txt', 'a')\nopen('/tmp/rows.csv', 'a')\nopen(name, 'a')", None),
+    fn a_file_has_data_if_code_writes_it_and_it_is_no_export_or_log() {
+        for (file, code, expected) in [
+            ("app.py", "open('guests.txt', 'r')\nopen('guests.txt', 'w')", Some("guests.txt")),
+            (
+                "app.py",
+                "FILE = 'data/rows.csv'\nopen(FILE)\nopen(FILE, mode='w', newline='')",
+                Some("rows.csv"),
+            ),
+            ("app.py", "open('guests.txt', 'a+')", Some("guests.txt")),
+            ("app.py", "open('guests.txt')\nopen('export.csv', 'w')", None),
+            ("app.py", "open('error_log.txt', 'a')\nopen('/tmp/rows.csv', 'a')\nopen(name, 'a')", None),
+            ("app.js", "fs.appendFile(`${__dirname}/notes.txt`, text)", Some("notes.txt")),
+            ("app.js", "fs.readFileSync('./db.json')", None),
+            ("app.js", "fs.writeFile('/tmp/a.json', require('./package.json'))", None),
+            ("main.go", "bolt.Open(\"links.db\", 0600, nil)", Some("links.db")),
         ] {
             let dir = tempfile::tempdir().unwrap();
-            fs::write(dir.path().join("guests.txt"), "").unwrap();
-            fs::write(dir.path().join("app.py"), code).unwrap();
+            fs::write(dir.path().join(file), code).unwrap();
             let tree = Tree::new(dir.path());
             let found = DataFile::find(&tree, &Code::of_tree(&tree).unwrap());
-            assert_eq!(found.map(|file| file.is_shipped), expected, "{code}");
+            assert_eq!(found.map(|file| file.name).as_deref(), expected, "{code}");
         }
     }
 }

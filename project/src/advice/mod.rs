@@ -15,6 +15,7 @@ pub mod ignored; // Settings for other hosts.
 pub mod local_servers;
 pub mod python_variables;
 pub mod rust_modules;
+pub mod scratch_paths; // The logs and caches that a server creates.
 pub mod server_code; // The code that a static site would drop or publish.
 pub mod shipped_databases;
 pub mod sql;

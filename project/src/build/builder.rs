@@ -10,12 +10,12 @@ use tokio::sync::OnceCell;
 use super::{
     artifact::Artifact,
     built::Built,
-    python::{NativePackages, NeedsLinux},
+    python::{NativePackages, NeedsLinux, READ_ONLY_VARIABLE},
     remedy,
     wit::MissingPackages,
 };
 use crate::{
-    advice::code::Code,
+    advice::{code::Code, scratch_paths},
     detect::{
         Recipe,
         server::{Language, Server},
@@ -23,7 +23,7 @@ use crate::{
     flags::ProgramArgs,
     manifest::naru_toml::{Kind, ProjectFile},
     plan::Plan,
-    program::{Program, ServerParts},
+    program::Program,
 };
 
 /// Builds one plan, as often as its files change.
@@ -50,8 +50,8 @@ pub trait LinuxTarget {
     /// Fails if it cannot run the image of `plan`. Returns the processor of its nodes, such as `arm64`, if that is known.
     fn admit<'a>(&'a self, plan: &'a Plan) -> LocalBoxFuture<'a, anyhow::Result<Option<String>>>;
 
-    /// Whether a server without a Dockerfile is kept from writing its own files, given whether its code uses SQLite.
-    fn needs_read_only_files(&self, uses_sqlite: bool) -> bool;
+    /// Whether a server without a Dockerfile, or Python, is kept from writing the project's files outside a volume.
+    fn needs_read_only_files(&self) -> bool;
 }
 
 impl Builder {
@@ -93,11 +93,10 @@ impl Builder {
     }
 
     async fn build_recipe(&self, plan: &Plan, options: BuildOptions<'_>) -> anyhow::Result<Artifact> {
-        let (mut architecture, mut is_read_only) = (None, false);
+        let mut architecture = None;
         if let Some(target) = options.linux.filter(|_| plan.is_linux()) {
             if let Recipe::Server(server) = plan.recipe() {
-                is_read_only =
-                    target.needs_read_only_files(server.local_sqlite(&Code::read(&plan.dir)?)?.is_some());
+                server.check_stores(&Code::read(&plan.dir)?)?;
             }
             architecture = target.admit(plan).await?;
         }
@@ -114,7 +113,9 @@ impl Builder {
             Built::Server(base, _) => base.variable("PYTHON_VERSION").map(String::from),
             _ => None,
         };
-        let program = pack(plan, built, options.flags, is_read_only).await?;
+        let is_read_only = options.linux.is_some_and(LinuxTarget::needs_read_only_files);
+        let built = if is_read_only { with_read_only_files(plan, built)? } else { built };
+        let program = pack(plan, built, options.flags).await?;
         Artifact::observe(program, plan, base_python.as_deref())
     }
 
@@ -152,7 +153,20 @@ fn check_may_use_linux(plan: &Plan, reason: &str) -> Result<(), NativePackages> 
     }
 }
 
-async fn pack(plan: &Plan, built: Built, flags: &ProgramArgs, is_read_only: bool) -> anyhow::Result<Program> {
+fn with_read_only_files(plan: &Plan, built: Built) -> anyhow::Result<Built> {
+    Ok(match (built, plan.recipe()) {
+        (Built::Server(base, parts), _) => {
+            Built::Server(base, parts.with_read_only_files(&scratch_paths::find(&Code::read(&plan.dir)?)))
+        }
+        (Built::Parts(mut parts), Recipe::Python(_)) => {
+            parts.env.push((READ_ONLY_VARIABLE.into(), "true".into()));
+            Built::Parts(parts)
+        }
+        (other, _) => other,
+    })
+}
+
+async fn pack(plan: &Plan, built: Built, flags: &ProgramArgs) -> anyhow::Result<Program> {
     let named: Vec<PathBuf> = flags.files().cloned().collect();
     if let Recipe::Python(python) = plan.recipe() {
         // Its build has copied the project.
@@ -166,11 +180,7 @@ async fn pack(plan: &Plan, built: Built, flags: &ProgramArgs, is_read_only: bool
         Built::File(path) => Program::load(path.to_str().context("the project's path is not UTF-8")?),
         Built::Parts(parts) => Program::of_parts(&parts, &name, &private),
         Built::Workload(components) => Program::of_workload(&components, &name),
-        Built::Server(base, parts) => {
-            let database_volume = parts.database_volume.filter(|_| is_read_only);
-            let is_read_only = is_read_only && database_volume.is_none();
-            Program::of_server(&base, &ServerParts { is_read_only, database_volume, ..parts }, &name, &named)
-        }
+        Built::Server(base, parts) => Program::of_server(&base, &parts, &name, &named),
         Built::Archive(archive) => Program::of_archive(&archive.path, &name),
     };
     tokio::task::spawn_blocking(load).await?

@@ -34,4 +34,3 @@ mod wit; // Fetches WIT packages.
 pub use artifact::Artifact;
 pub use builder::{BuildOptions, Builder, LinuxTarget};
 pub use drizzle::DrizzleConfig;
-pub use server::files::APP_DIR;

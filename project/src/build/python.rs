@@ -24,6 +24,8 @@ use crate::{
 pub const VERSION: &str = "3.14";
 /// The variable from which the interpreter reads `module:name`.
 const ENTRY_VARIABLE: &str = "NARU_PYTHON_APPLICATION";
+/// With this variable, the interpreter refuses to write the project's files outside a volume.
+pub const READ_ONLY_VARIABLE: &str = "NARU_PYTHON_READ_ONLY";
 /// The file with the directory of the interpreter that the bytecode is for. It is written last.
 const INTERPRETER_RECORD: &str = "interpreter";
 /// The file in which `host/project.py` explains why the project cannot run.

@@ -11,18 +11,13 @@ use node::Node;
 
 use super::{Detected, Recipe, dockerfile, npm, python::Python};
 use crate::{
-    advice::{
-        code::{Code, LocalSqlite},
-        framework_config,
-    },
+    advice::{code::Code, framework_config},
     manifest::naru_toml::{DEFAULT_OUTPUT, FILE_NAME, Kind, ProjectFile, named_assets, named_output},
     origin::{Decided, Origin},
     tree::Tree,
 };
 
 pub const PYTHON_PORT: u16 = 8000;
-/// The directory to which a Python server moves the SQLite databases among its files, as in `servers/kept_files.py`.
-pub const PYTHON_VOLUME: &str = "/app-data";
 
 pub struct Server {
     pub language: Language,
@@ -143,11 +138,8 @@ impl Server {
         }
     }
 
-    /// The part of its `code` that keeps an SQLite database in the container's own files.
-    ///
-    /// # Errors
-    /// If the code uses a store that a Linux container cannot reach.
-    pub fn local_sqlite(&self, code: &Code) -> anyhow::Result<Option<LocalSqlite>> {
+    /// Fails if its `code` uses a store that a Linux container cannot reach.
+    pub fn check_stores(&self, code: &Code) -> anyhow::Result<()> {
         if let Some((file, store)) = code.store() {
             bail!(
                 "the project needs Linux, because {}, but {file} uses {store}, which only WebAssembly has: remove one of the \
@@ -155,6 +147,6 @@ impl Server {
                 self.reason
             );
         }
-        Ok(code.sqlite())
+        Ok(())
     }
 }

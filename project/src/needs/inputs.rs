@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     advice::{
-        code::{Code, LocalSqlite},
+        code::Code,
         data_files::DataFile,
         example_variables::{self, ExampleVariable},
         local_servers::{LocalDatabase, LocalServers},
@@ -60,11 +60,10 @@ pub struct Inputs {
     /// See [`crate::Plan::django_setup`].
     pub(super) django_setup: Option<DjangoSetup>,
     pub(super) may_change_kind: bool,
-    /// The code of a server that keeps an SQLite database in the container's own files.
-    pub(super) local_sqlite: Option<LocalSqlite>,
+    /// A clause that says why the project seems to keep data among its files.
+    pub(super) data_sign: Option<String>,
     /// The modules of a Python server, relative to its project.
     pub(super) python_modules: Vec<String>,
-    pub(super) data_file: Option<DataFile>,
     pub(super) local_servers: LocalServers,
     pub(super) local_database: Option<LocalDatabase>,
     pub(super) example_variables: Vec<ExampleVariable>,
@@ -253,8 +252,9 @@ impl Inputs {
             Recipe::Server(server) => {
                 self.is_server = true;
                 let code = Code::read(plan.dir())?;
-                self.local_sqlite = server.local_sqlite(&code)?;
-                self.data_file = DataFile::find(&plan.tree(), &code);
+                server.check_stores(&code)?;
+                let sqlite = code.sqlite().map(|file| format!("{file} uses SQLite"));
+                self.data_sign = sqlite.or_else(|| Some(DataFile::find(&plan.tree(), &code)?.describe()));
                 self.local_database = LocalDatabase::find(&code);
                 if matches!(server.language, Language::Node(_)) {
                     self.example_variables = example_variables::find(&plan.tree())?;
@@ -270,7 +270,8 @@ impl Inputs {
                 // With a database, its JSON files are more likely to be exports.
                 let code = Code::of_tree(&plan.tree())?;
                 let has_database = self.is_django || code.sqlite().is_some() || code.store().is_some();
-                self.data_file = DataFile::find(&plan.tree(), &code).filter(|_| !has_database);
+                self.data_sign =
+                    DataFile::find(&plan.tree(), &code).filter(|_| !has_database).map(|file| file.describe());
             }
             Recipe::Spin(_) => {
                 self.local_servers = LocalServers::find(&plan.spin_manifest().unwrap_or_default());

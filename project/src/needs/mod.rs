@@ -11,10 +11,11 @@ mod defaults; // The migrations and the release command of a project that names 
 mod dependencies; // Refuses a new application without its database or its variables. Pure.
 mod imports; // Refuses missing imports that are not waived. Pure.
 mod inputs; // Reads the flags, and the files that they name.
-mod linux; // Refuses a change of kind, and SQLite without a volume. Pure.
+mod linux; // Refuses a change of kind, another port, and missing libraries. Pure.
 mod merge; // Merges the file and the flags into the current spec. Pure.
 mod migrations;
 mod nearby_project; // The settings for an image or a file in a project's directory.
+mod project_files; // Gives a server that keeps data among its files a volume. Pure.
 mod records; // Facts about the program for later commands. Pure.
 mod runtime_config; // The stores in Spin's runtime configuration.
 mod schedules; // Spin's cron triggers. Pure.
@@ -133,13 +134,11 @@ impl Needs {
         name_migrations(&mut merged, inputs, target)?;
         let declined = defaults::declined(&merged, target);
         defaults::fit_django_release(&mut merged, inputs, target, declined.contains("release"));
-        let default_volume = linux::data_file_volume(&mut merged, inputs, target);
+        let default_volume = project_files::default_volume(&merged, inputs, target);
         storage::fit(&mut merged, &inputs.bindings.compose_volumes, default_volume, target)?;
         behavior::announce_replicas(&mut merged, target);
         linux::check_port(&merged, inputs)?;
-        linux::check_hidden_modules(&merged, inputs, target)?;
-        linux::check_sqlite(&mut merged, inputs, target)?;
-        linux::check_data_file(&merged, inputs, target)?;
+        project_files::check(&mut merged, inputs, default_volume.is_some(), target)?;
         let secrets = workload::secrets(&mut merged, inputs, target)?;
         workload::check(&merged, inputs, &secrets, target)?;
         let scopes = secret_scopes::derive(&merged, inputs, target)?;

@@ -103,7 +103,7 @@ pub fn uses_data_store(data_use: &DataUse) -> bool {
     matches!(data_use, DataUse::Wasm { sqlite, blobs, .. } if *sqlite || *blobs)
 }
 
-fn named_paths(merged: &Merged) -> impl Iterator<Item = &str> {
+pub fn named_paths(merged: &Merged) -> impl Iterator<Item = &str> {
     merged
         .given
         .get("storage.paths")

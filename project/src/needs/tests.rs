@@ -828,98 +828,69 @@ fn a_project_changes_between_webassembly_and_linux_only_with_the_flag() {
 }
 
 #[test]
-fn a_server_with_sqlite_needs_a_volume_and_its_ports_must_agree() {
-    let mut web = linux(&[]);
-    web.write("package.json", r#"{"dependencies": {"express": "5"}}"#);
-    web.check_refused(None, "--secret DB=sqlite:///a", "the variable DB uses SQLite");
-    web.write("db.js", "require('node:sqlite'); open('./data/a.db', '/database')");
-    web.check_refused(None, "", "db.js uses SQLite");
-    web.deploy(None, "--no-storage").unwrap();
-    web.check_refused(None, "--storage-path /data", "nor a variable names /data");
-    web.deploy(None, "--storage-path /data --env DB=file:/data/a.db").unwrap();
-    web.check_note("the database must be in /data");
-    web.check_refused(None, "--port 3000 --env PORT=5000", "PORT names another");
+fn the_port_of_a_server_and_its_variable_must_agree() {
+    server(&[EXPRESS]).check_refused(None, "--port 3000 --env PORT=5000", "PORT names another");
+}
+
+const EXPRESS: (&str, &str) = ("package.json", r#"{"dependencies": {"express": "5"}}"#);
+const FASTAPI: (&str, &str) = ("main.py", "from fastapi import FastAPI\napp = FastAPI()");
+const NODE_SQLITE: (&str, &str) = ("db.js", "require('node:sqlite')");
+
+fn server(files: &[(&str, &str)]) -> Fixture {
+    let web = linux(&[]);
+    for (name, text) in files {
+        web.write(name, text);
+    }
+    web
 }
 
 #[test]
-fn a_new_server_that_rewrites_a_json_file_needs_a_volume() {
-    let node = ("package.json", r#"{"dependencies": {"express": "5"}}"#);
-    let python = ("main.py", "from fastapi import FastAPI\napp = FastAPI()");
-    let store = ("store.py", "\nopen(base / 'notes.json', 'w')");
-    for (files, expected) in [
-        (vec![node, ("db.js", "fs.writeFileSync('./db.json', text)")], Some("a directory of its own")),
-        (vec![python, store], Some("store.py, line 2: the server seems to keep data in notes.json")),
-        (
-            vec![
-                python,
-                ("store.py", "open('notes.json', 'w'), open('users.json', 'w')"),
-                ("notes.json", "[]"),
-            ],
-            Some("a directory of its own"),
-        ),
-        (vec![node, ("db.js", "fs.readFileSync('./db.json')")], None),
-        (vec![node, ("db.js", "fs.writeFile('/tmp/a.json', require('./package.json'))")], None),
-        (vec![node, ("scripts/list.js", "fs.writeFileSync('list.json', text)")], None),
+fn a_new_server_that_seems_to_keep_data_gets_a_volume_for_its_files() {
+    let (kept, none) = (json!(["/app"]), Value::Null);
+    for (files, flags, expected) in [
+        (&[EXPRESS, NODE_SQLITE][..], "", &kept),
+        (&[EXPRESS], "--secret DB=sqlite:///a", &kept),
+        (&[EXPRESS, ("db.js", "fs.writeFileSync('./db.json', text)")], "", &kept),
+        (&[FASTAPI, ("store.py", "open(base / 'notes.json', 'w')")], "", &kept),
+        (&[EXPRESS, NODE_SQLITE], "--storage-path /app/uploads", &kept),
+        (&[EXPRESS, NODE_SQLITE], "--storage-path /data", &json!(["/data"])),
+        (&[EXPRESS, NODE_SQLITE], "--no-storage", &none),
+        (&[EXPRESS, ("scripts/list.js", "fs.writeFileSync('list.json', text)")], "", &none),
     ] {
-        for waiver in ["--no-storage", "--storage-path /app/data"] {
-            let mut web = linux(&[]);
-            for (name, text) in &files {
-                web.write(name, text);
-            }
-            if let Some(expected) = expected {
-                web.check_refused(None, "", expected);
-                web.deploy(None, waiver).unwrap();
-            }
-            web.deploy(None, "").unwrap();
+        let mut web = server(files);
+        for _ in 0..2 {
+            assert_eq!(web.deploy(None, flags).unwrap()["storage"]["paths"], *expected, "{files:?} {flags}");
         }
     }
 }
 
 #[test]
-fn a_new_python_server_keeps_the_json_file_that_it_ships_and_rewrites() {
-    let server = |code: &str| {
-        let web = linux(&[]);
-        web.write("main.py", &format!("from fastapi import FastAPI\napp = FastAPI()\n{code}"));
-        web.write("notes.json", "[]");
-        web
-    };
-    let writer = "open('notes.json', 'w')";
-    let mut web = server(writer);
-    for _ in 0..2 {
-        assert_eq!(web.deploy(None, "").unwrap()["storage"]["paths"], json!(["/app-data"]));
-    }
-    assert!(server(writer).deploy(None, "--no-storage").unwrap()["storage"].is_null());
-
-    // A deployed server may have several replicas, which a volume would rule out.
-    let mut web = server("");
+fn a_deployed_server_gets_a_volume_only_on_request() {
+    let mut web = server(&[EXPRESS]);
     web.deploy(None, "").unwrap();
-    web.write("store.py", writer);
-    assert!(web.deploy(None, "").unwrap()["storage"].is_null());
+    web.check_note("the files in /app are read-only");
+    web.write(NODE_SQLITE.0, NODE_SQLITE.1);
+    web.check_refused(None, "", "db.js uses SQLite, but web was deployed without a volume");
+    assert!(web.deploy(None, "--no-storage").unwrap()["storage"].is_null());
+    web.deploy(None, "--storage-path /app").unwrap();
+    assert_eq!(web.deploy(None, "").unwrap()["storage"]["paths"], json!(["/app"]));
 }
 
 #[test]
-fn new_python_as_webassembly_is_refused_if_it_would_lose_its_json_file() {
+fn python_as_webassembly_is_refused_if_it_seems_to_keep_data_in_a_file() {
     let mut web = service();
     web.write("app.py", "from flask import Flask\napp = Flask(__name__)\nopen('notes.json', 'w')");
-    web.check_refused(None, "", "a directory of its own");
-    web.write("notes.json", "[]");
+    web.check_refused(None, "", "app.py, line 3 seems to keep data in notes.json");
     web.check_refused(None, "", "`kind = \"python-linux\"`");
     web.deploy(None, "--no-storage").unwrap();
 }
 
 #[test]
-fn a_python_server_with_sqlite_gets_the_volume_of_its_image() {
-    let mut web = linux(&["/app-data"]);
-    web.write("main.py", "import sqlite3\nfrom fastapi import FastAPI\napp = FastAPI()");
-    assert_eq!(web.deploy(None, "").unwrap()["storage"]["paths"], json!(["/app-data"]));
-    web.check_note("are kept in /app-data");
-    web.write("sql/store.py", "");
-    web.check_refused(
-        None,
-        "--storage-path /app/sql",
-        "would hide sql/store.py: give --storage-path /app-data",
-    );
+fn no_volume_hides_a_module_of_a_python_server() {
+    let mut web = server(&[FASTAPI, ("sql/store.py", "")]);
+    web.check_refused(None, "--storage-path /app/sql", "would hide sql/store.py: give --storage-path /app ");
     web.deploy(None, "--storage-path /app/uploads").unwrap();
+    web.deploy(None, "--storage-path /app").unwrap();
 }
 
 #[test]

@@ -6,10 +6,8 @@
 use super::Plan;
 use crate::{
     advice::{Advice, Finding, code::Code, data_files::DataFile, ignored},
-    detect::{
-        Recipe,
-        server::{Language, Server},
-    },
+    detect::{Recipe, server::Server},
+    file_rules::APP_DIR,
     manifest::declared::DefaultUrl,
     origin::Place,
 };
@@ -38,11 +36,17 @@ impl Plan {
         let name = self.check_name().err();
         let name = name.map(|error| Finding { place: None, reason: error.to_string(), key: Some("name") });
         let mut stops: Vec<_> = name.into_iter().chain(self.binding_stops()?).collect();
+        let mut volume = None;
         if let (Recipe::Server(server), Some(code)) = (self.recipe(), code) {
-            stops.extend(self.storage_stop(server, code));
+            stops.extend(self.store_stop(server, code));
+            volume = self.default_volume(code);
         }
         let warnings = self.warnings().into_iter().map(|reason| Finding { place: None, reason, key: None });
-        Ok(stops.into_iter().map(Advice::Stop).chain(warnings.map(Advice::Warning)).collect())
+        Ok(stops
+            .into_iter()
+            .map(Advice::Stop)
+            .chain(volume.into_iter().chain(warnings).map(Advice::Warning))
+            .collect())
     }
 
     fn binding_stops(&self) -> anyhow::Result<Vec<Finding>> {
@@ -82,12 +86,13 @@ impl Plan {
         Ok(incomplete.into_iter().chain(waivable).chain(dependencies).chain(hosts).collect())
     }
 
-    fn storage_stop(&self, server: &Server, code: &Code) -> Option<Finding> {
-        let tree = self.tree();
-        if let Err(error) = server.local_sqlite(code) {
-            let place = code.store().map(|(file, text)| Place::of_text(&tree, file, &[text]));
-            return Some(Finding { place, reason: error.to_string(), key: None });
-        }
+    fn store_stop(&self, server: &Server, code: &Code) -> Option<Finding> {
+        let error = server.check_stores(code).err()?;
+        let place = code.store().map(|(file, text)| Place::of_text(&self.tree(), file, &[text]));
+        Some(Finding { place, reason: error.to_string(), key: None })
+    }
+
+    fn default_volume(&self, code: &Code) -> Option<Finding> {
         let is_settled = self.file().is_some_and(|file| {
             file.storage.paths.iter().any(|paths| !paths.is_empty())
                 || file.storage.enabled == Some(false)
@@ -96,21 +101,13 @@ impl Plan {
         if is_settled {
             return None;
         }
-        let is_python = matches!(server.language, Language::Python(_));
-        let (place, problem) = match code.sqlite_place(&tree) {
-            // Its image has a volume for the database.
-            Some(_) if is_python => return None,
-            Some(place) => {
-                (place, "a Linux container loses this SQLite database whenever it stops".to_owned())
-            }
-            None => DataFile::find(&tree, code)
-                .filter(|file| !(is_python && file.is_shipped))
-                .map(|file| (file.place.clone(), file.problem()))?,
-        };
+        let tree = self.tree();
+        let place = code.sqlite_place(&tree).or_else(|| Some(DataFile::find(&tree, code)?.place))?;
         Some(Finding {
             place: Some(place),
             reason: format!(
-                "{problem}: keep it in a directory of `storage.paths`, or set `storage.enabled = false`"
+                "the server seems to keep data in a file, so a new application gets a volume at {APP_DIR}, and one replica: \
+                 set `storage.paths` to keep other directories, or `storage.enabled = false` to keep none"
             ),
             key: Some("storage.paths"),
         })

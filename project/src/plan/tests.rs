@@ -82,7 +82,7 @@ fn each_value_is_printed_with_its_origin() {
         "# files of the image: selected by .gitignore and .naruignore; secrets such as .env are withheld",
     ];
     assert_eq!(lines[..6], expected);
-    assert!(lines[6].starts_with("# stop: db.js, line 3: ") && lines.len() == 7, "{text}");
+    assert!(lines[6].starts_with("# warning: db.js, line 3: ") && lines.len() == 7, "{text}");
     assert_eq!(shop.json()["advice"][0]["key"], "storage.paths");
     shop.write(FILE_NAME, "storage.enabled = false");
     assert_eq!(shop.json()["advice"], json!([]));

@@ -17,12 +17,14 @@ use serde_json::{Map, Value, json};
 use tar::{EntryType, Header};
 
 use super::{archive::SplitArchive, layer::header, packed_image::WITHHELD_FILES_KEY};
-use crate::{base_image::BaseImage, file_rules::WithheldProjectFiles};
+use crate::{
+    advice::scratch_paths::{is_log, is_scratch},
+    base_image::BaseImage,
+    file_rules::{APP_DIR, WithheldProjectFiles},
+};
 
 /// The user and group that own the files and run the server. Tenants' containers must not be root.
 const USER: u64 = 1000;
-/// Frameworks and packages keep caches in these directories, so they are writable also in a read-only image.
-const CACHE_DIRS: [&str; 2] = [".next", "node_modules"];
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The entries of a layer, by their absolute paths in the image. Their parents need not be listed.
@@ -56,15 +58,25 @@ pub struct ServerParts {
     pub programs_dir: PathBuf,
     pub env: Vec<(&'static str, &'static str)>,
     pub port: u16,
-    /// Whether root owns the files, so that the server cannot write them.
+    /// Whether root owns the project's files apart from logs and caches, so that the server can write them only in a volume.
     pub is_read_only: bool,
-    /// The image's `VOLUME`, for a server that moves its databases there by itself, and refuses to write other files.
-    pub database_volume: Option<&'static str>,
     /// The files that the layer of the project lacks on purpose.
     pub withheld: Option<WithheldProjectFiles>,
 }
 
 impl ServerParts {
+    /// Makes the project's files read-only. Adds those of the relative `scratch_paths` that the server could not create then.
+    pub(crate) fn with_read_only_files(mut self, scratch_paths: &BTreeSet<PathBuf>) -> Self {
+        let entry = |path: &Path| self.layers.iter().find_map(|layer| layer.get(path));
+        let is_dir = |dir: &Path| dir == self.working_dir || entry(dir) == Some(&LayerEntry::Directory);
+        let paths = scratch_paths.iter().map(|path| self.working_dir.join(path));
+        let missing = paths.filter(|path| entry(path).is_none() && path.parent().is_some_and(is_dir));
+        let empty = |path: &Path| if is_log(path) { LayerEntry::Script("") } else { LayerEntry::Directory };
+        let layer = missing.map(|path| (path.clone(), empty(&path))).collect();
+        self.layers.push(layer);
+        Self { is_read_only: true, ..self }
+    }
+
     /// Packs the image without the files `private`. Blocks.
     pub(super) fn pack(&self, base: &BaseImage, private: &[PathBuf]) -> anyhow::Result<SplitArchive> {
         let private: Vec<_> = private.iter().filter_map(|path| path.canonicalize().ok()).collect();
@@ -102,8 +114,7 @@ impl ServerParts {
             ("User", json!(format!("{USER}:{USER}"))),
             ("ExposedPorts", json!({ port: {} })),
         ];
-        let volumes = self.database_volume.map(|dir| ("Volumes", json!({ dir: {} })));
-        settings.into_iter().chain(volumes).map(|(key, value)| (key.to_owned(), value)).collect()
+        settings.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
     }
 }
 
@@ -122,8 +133,9 @@ impl LayerEntry {
         path: &Path,
         is_read_only: bool,
     ) -> anyhow::Result<()> {
-        let is_cache = path.iter().any(|name| CACHE_DIRS.iter().any(|dir| name == *dir));
-        let owned = |kind, size| owned_header(kind, size, if is_read_only && !is_cache { 0 } else { USER });
+        let is_protected =
+            is_read_only && Path::new("/").join(path).starts_with(APP_DIR) && !is_scratch(path);
+        let owned = |kind, size| owned_header(kind, size, if is_protected { 0 } else { USER });
         match self {
             Self::Directory => archive.append_data(&mut owned(EntryType::Directory, 0), path, io::empty())?,
             Self::Link(target) => archive.append_link(&mut owned(EntryType::Symlink, 0), path, target)?,

@@ -12,8 +12,12 @@ use crate::{
 impl Plan {
     /// The SQLite files, relative to its directory, that the volume at one of these `paths` of the container would hide.
     pub fn databases_under_volume(&self, paths: &[String]) -> anyhow::Result<Vec<String>> {
-        let dirs: Vec<_> =
-            paths.iter().filter_map(|path| Path::new(path).strip_prefix(APP_DIR).ok()).collect();
+        let dirs: Vec<_> = paths
+            .iter()
+            .filter_map(|path| Path::new(path).strip_prefix(APP_DIR).ok())
+            // A volume for the whole project gets its files.
+            .filter(|dir| !dir.as_os_str().is_empty())
+            .collect();
         if dirs.is_empty() || !(self.is_python_wasm() || self.linux_reason().is_some()) {
             return Ok(Vec::new());
         }

@@ -242,12 +242,6 @@ fn packages_come_from_the_sources_that_the_project_names_and_fit_the_target_s_py
         .ok();
 }
 
-#[test]
-fn a_linux_server_keeps_the_databases_among_its_files() {
-    naru_test_needs::programs(&["python3"]);
-    finish(Command::new("python3").arg(checkout("tests/clients/python_kept_files.py"))).ok();
-}
-
 #[tokio::test]
 async fn a_package_in_src_is_found_and_imported() {
     let project = PythonProject::start("shop");

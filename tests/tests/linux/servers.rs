@@ -18,7 +18,24 @@ const FIXED_PORT: &str = "require('http').createServer((request, response) => {
   check();
 }).listen(5123, 'localhost');";
 
-const FASTAPI: &str = "import sqlite3
+/// Its source does not show that it keeps data. A request for `/FILE?TEXT` appends to that file, and gets its content.
+const APPENDER: &str = "const fs = require('fs');
+const log = fs.openSync('access.log', 'a');
+fs.mkdirSync('logs/old', { recursive: true });
+fs.mkdirSync('node_modules/.cache', { recursive: true });
+require('http').createServer((request, response) => {
+  const [file, text] = request.url.slice(1).split('?');
+  fs.writeSync(log, file);
+  try {
+    if (text) fs.writeSync(fs.openSync(file, 'a'), text);
+    response.end(fs.readFileSync(file));
+  } catch (error) {
+    console.error(error);
+    response.end(error.code);
+  }
+}).listen(process.env.PORT);";
+
+const FASTAPI: &str = "import sqlite3, subprocess
 from fastapi import FastAPI
 from fastapi.middleware.trustedhost import TrustedHostMiddleware
 app = FastAPI()
@@ -32,12 +49,12 @@ def write(file: str):
         sqlite3.connect(file).execute('CREATE TABLE t (a)')
     except sqlite3.Error as error:
         return str(error)
-@app.get('/save')
-def save():
-    try:
-        open('notes.json', 'w')
-    except OSError as error:
-        return str(error)
+@app.get('/count')
+def count():
+    db = sqlite3.connect(':memory:', isolation_level=None)
+    db.executescript('ATTACH \"b.db\" AS b; CREATE TABLE IF NOT EXISTS b.t (a); INSERT INTO b.t VALUES (1)')
+    lines = subprocess.check_output('echo >>visits.log.txt; wc -l <visits.log.txt', shell=True)
+    return [db.execute('SELECT count(*) FROM b.t').fetchone()[0], int(lines)]
 ";
 
 const GO: &str = r#"package main
@@ -65,12 +82,20 @@ impl ServerProject {
     }
 
     fn deploy(&self, flags: &[&str]) -> CommandOutput {
+        self.naru(&[&["deploy"], flags].concat())
+    }
+
+    async fn wait_for_status(&self, text: &str) {
+        eventually(&format!("the status has {text:?}"), async || {
+            let status = self.naru(&["status"]).ok();
+            if status.contains(text) { Ok(()) } else { Err(status) }
+        })
+        .await;
+    }
+
+    fn naru(&self, args: &[&str]) -> CommandOutput {
         let mut command = naru_command();
-        command
-            .arg("deploy")
-            .args(flags)
-            .current_dir(&self.dir)
-            .env("KUBECONFIG", self.namespace.kubeconfig());
+        command.args(args).current_dir(&self.dir).env("KUBECONFIG", self.namespace.kubeconfig());
         command
             .env("PIP_NO_INDEX", "1")
             .env(
@@ -132,13 +157,69 @@ async fn fastapi_has_its_native_code_is_checked_by_its_host_name_and_keeps_its_d
     assert_eq!(site.get("/double?n=21").await, "42");
     assert_eq!(site.get("/write?file=data/a.db").await, "null");
     assert_eq!(site.get("/write?file=a.db").await, "null");
-    assert!(site.get("/save").await.contains("would be lost"));
+    assert_eq!(site.get("/count").await, "[1,1]");
 
     project.write("data/README", "changed");
     project.deploy(&["--storage-path", "/app/data"]).ok();
     for file in ["data/a.db", "a.db"] {
         assert_eq!(site.get(&format!("/write?file={file}")).await, r#""table t already exists""#);
     }
+    assert_eq!(site.get("/count").await, "[2,2]");
+}
+
+#[tokio::test]
+async fn a_write_among_the_project_s_files_is_refused_with_a_step_that_keeps_it() {
+    naru_test_needs::programs(&["npm"]);
+    let project = ServerProject::create("node");
+    fs::create_dir_all(project.dir.join("node_modules/greeting")).unwrap();
+    let package = r#"{"scripts": {"start": "node server.js"}, "dependencies": {"greeting": "1"}}"#;
+    for (path, text) in [
+        ("package.json", package),
+        ("node_modules/.naru-installed", package),
+        ("node_modules/greeting/package.json", r#"{"name": "greeting", "version": "1.0.0"}"#),
+        ("server.js", APPENDER),
+        ("page", "first"),
+        ("shipped", "a"),
+    ] {
+        project.write(path, text);
+    }
+    let site = Site::at(&project.deploy(&[]).ok());
+    for file in ["shipped", "notes"] {
+        assert_eq!(site.get(&format!("/{file}?b")).await, "EACCES");
+    }
+    project.wait_for_status("cannot write /app/notes").await;
+    project.wait_for_status("--storage-path /app").await;
+
+    project.deploy(&["--storage-path", "/app"]).ok();
+    assert_eq!([site.get("/shipped?b").await, site.get("/notes?b").await], ["ab", "b"]);
+    assert!(site.get("/node_modules/greeting/package.json").await.contains("greeting"));
+
+    // A release command has its own version's files, and a failed one leaves none behind.
+    let settings = fs::read_to_string(project.dir.join("naru.toml")).unwrap();
+    project.write("naru.toml", &format!("release = 'grep -q third page'\n{settings}"));
+    project.write("page", "second");
+    assert!(project.deploy(&[]).refused().contains("its release command exited"));
+    assert_eq!(site.get("/page").await, "first");
+    project.write("page", "third");
+    project.write("shipped", "c");
+    project.deploy(&[]).ok();
+    assert_eq!([site.get("/page").await, site.get("/shipped").await], ["third", "ab"]);
+    project.wait_for_status("own content of /app/shipped").await;
+
+    project.naru(&["task", "--", "sh", "-c", "printf c >>notes"]).ok();
+    project.naru(&["rollback"]).ok();
+    assert_eq!([site.get("/page").await, site.get("/notes").await], ["first", "bc"]);
+}
+
+#[tokio::test]
+async fn a_server_that_writes_at_its_start_fails_with_the_path_unless_the_loss_is_accepted() {
+    naru_test_needs::programs(&["npm"]);
+    let project = ServerProject::create("node");
+    project.write("package.json", r#"{"scripts": {"start": "node server.js"}}"#);
+    project.write("server.js", &format!("require('fs').mkdirSync('uploads');\n{FIXED_PORT}"));
+    let refusal = project.deploy(&[]).refused();
+    assert!(refusal.contains("cannot write /app/uploads") && refusal.contains("--no-storage"), "{refusal}");
+    assert_eq!(Site::at(&project.deploy(&["--no-storage"]).ok()).get("/").await, "second");
 }
 
 #[tokio::test]

@@ -30,7 +30,7 @@ use super::{
     inputs::{Inputs, NotReady},
     older_stores, queues,
     readiness::{self, TrackProblem},
-    release::Releases,
+    release::{self, Releases},
     rollout::{PodFailure, RolloutState, shortened},
     route::{self, Route},
     stop, workload,
@@ -143,8 +143,9 @@ impl Decisions<'_> {
         self.release();
         self.record_digest(Track::Stable);
         self.record_digest(Track::Canary);
+        let is_held = release::needs_volume(inputs, &self.status);
         let trials = [Track::Stable, Track::Canary].map(|track| self.target(track));
-        for trial in trials.iter().flatten().filter(|target| target.is_trial) {
+        for trial in trials.iter().flatten().filter(|target| target.is_trial && !is_held) {
             self.judge(trial);
         }
         let targets = [Track::Stable, Track::Canary].map(|track| self.target(track));
@@ -160,13 +161,20 @@ impl Decisions<'_> {
         self.writes.extend(queues::deletions(inputs, &self.status));
         if targets[0].is_none() {
             self.writes.extend(workload::writes_without_version(inputs));
+        } else if is_held {
+            self.writes.extend(stop::writes(inputs));
+            self.problems.push(NotReady::progressing("it is stopped while a release command has its volume"));
         }
         let route = Route::new(inputs);
         let live_percent = route.canary_percent().or_else(|| canary::service_percent(inputs));
         self.status.canary_percent = live_percent;
         let percent = canary::percent(inputs, &self.status, live_percent);
-        let tracks: Vec<_> =
-            targets.iter().flatten().filter_map(|target| self.run(target, percent)).collect();
+        let tracks: Vec<_> = targets
+            .iter()
+            .flatten()
+            .filter(|_| !is_held)
+            .filter_map(|target| self.run(target, percent))
+            .collect();
         match readiness::of_failed_version(inputs, &self.status, &tracks) {
             Some(failure) => self.problems.push(failure),
             // The stable version's problems must not end the wait for a version that may fix them.

@@ -3,12 +3,14 @@
 //! **Invariant:** a command starts at most once. Its Job is created suspended, and is resumed only after the status says
 //! `Running`. From then on, a missing Job is a failure, and is never created again. A command that has started may finish,
 //! also if its version is replaced: half a migration is worse than a whole one.
+//!
+//! A command runs beside the version that serves, unless [`needs_volume`].
 
 use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use naru_application::{
-    ApplicationStatus, ReleaseState, TaskFailure, TaskState, VersionRecord, VersionState,
+    ApplicationStatus, ProgramKind, ReleaseState, TaskFailure, TaskState, VersionRecord, VersionState,
     conditions::VERSION_FAILED,
     image,
     names::Track,
@@ -21,12 +23,16 @@ use super::{
     inputs::Inputs,
     readiness,
     rollout::{BLOCKED_TIMEOUT, log_end, shortened},
+    stop,
 };
 use crate::{
     common::{is_deleting, later, until},
     framework::{Action, Event, Plan, Write},
     job::finished_condition,
 };
+
+/// A node copies a Linux image's files to a volume at this path, so the volume has the code of one version.
+const PROJECT_DIR: &str = "/app";
 
 /// The decisions of one reconcile about release commands.
 pub struct Releases<'a> {
@@ -48,13 +54,15 @@ impl<'a> Releases<'a> {
             releases.judge(record, plan);
         }
         let running = status.history.iter().find(|record| is_running(record)).map(|record| record.number);
+        let server = needs_volume(inputs, status).then(|| stop::running_server(inputs)).flatten();
         if let Some(record) = status.history.iter_mut().find(|record| is_due(record) && !inputs.is_stopped())
         {
             let earlier = running.map(|number| format!("of version {number}"));
-            match earlier.or_else(|| releases.unfinished_pod(plan)) {
-                Some(earlier) => {
-                    releases.progress =
-                        Some(format!("version {} waits for the release command {earlier}", record.number));
+            let earlier = earlier.or_else(|| releases.unfinished_pod(plan));
+            let earlier = earlier.map(|earlier| format!("the release command {earlier}"));
+            match earlier.or(server.map(|reason| format!("its volume: {reason}"))) {
+                Some(awaited) => {
+                    releases.progress = Some(format!("version {} waits for {awaited}", record.number));
                 }
                 None => releases.start(record),
             }
@@ -201,6 +209,14 @@ impl<'a> Releases<'a> {
         let mut pods = self.inputs.cache.pods_controlled_by(job.uid());
         pods.find(|pod| pod.entry.meta.namespace == job.namespace())?.pod()
     }
+}
+
+/// Whether the application must be stopped, because a command replaces the code in its volume.
+pub fn needs_volume(inputs: &Inputs<'_>, status: &ApplicationStatus) -> bool {
+    let is_linux =
+        |record: &VersionRecord| record.version.program.unwrap_or_default() == ProgramKind::Process;
+    inputs.spec.storage.iter().flat_map(|storage| &storage.paths).any(|path| path == PROJECT_DIR)
+        && status.history.iter().any(|record| is_linux(record) && (is_running(record) || is_due(record)))
 }
 
 fn is_running(record: &VersionRecord) -> bool {

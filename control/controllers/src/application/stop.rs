@@ -3,6 +3,8 @@
 //! **Invariant:** the reason `Stopped` means that no pod of the application or its tasks runs, or is about to. Tasks and
 //! release commands that have started may finish: half a migration is worse than a whole one.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::api::{
     apps::v1::{Deployment, ReplicaSet},
     batch::v1::Job,
@@ -64,22 +66,26 @@ pub fn apply_to_queue(inputs: &Inputs<'_>, queue: &mut Queue) {
 
 /// The condition of a stopped application whose objects have been written.
 pub fn state(inputs: &Inputs<'_>) -> NotReady {
-    let scaling = || {
-        let mut deployments = TRACKS.into_iter().filter_map(|track| inputs.deployment(track));
-        deployments
-            .any(|live| may_create_pods(inputs, &live))
-            .then(|| "its pods are being deleted".to_owned())
-    };
-    match running_pod(inputs).or_else(|| unfinished_task(inputs)).or_else(scaling) {
+    let task = || running_pod(inputs, &task::common_labels(&inputs.name)).or_else(|| unfinished_task(inputs));
+    match running_pod(inputs, &inputs.name.labels()).or_else(task).or_else(|| scaling(inputs)) {
         Some(reason) => NotReady::progressing(format!("it is stopping: {reason}")),
         None if inputs.spec.stopped => NotReady { reason: STOPPED, message: "it is stopped".into() },
         None => NotReady { reason: STOPPED, message: "it is stopped while its volume is copied".into() },
     }
 }
 
-fn running_pod(inputs: &Inputs<'_>) -> Option<String> {
-    let labels = [inputs.name.labels(), task::common_labels(&inputs.name)];
-    let pods = labels.iter().flat_map(|labels| inputs.cache.pods_with_labels(&inputs.name.namespace, labels));
+/// The reason for which the application, apart from its tasks, may still run.
+pub fn running_server(inputs: &Inputs<'_>) -> Option<String> {
+    running_pod(inputs, &inputs.name.labels()).or_else(|| scaling(inputs))
+}
+
+fn scaling(inputs: &Inputs<'_>) -> Option<String> {
+    let mut deployments = TRACKS.into_iter().filter_map(|track| inputs.deployment(track));
+    deployments.any(|live| may_create_pods(inputs, &live)).then(|| "its pods are being deleted".to_owned())
+}
+
+fn running_pod(inputs: &Inputs<'_>, labels: &BTreeMap<String, String>) -> Option<String> {
+    let pods = inputs.cache.pods_with_labels(&inputs.name.namespace, labels);
     let pod = pods.filter_map(|pod| pod.pod()).find(|pod| !matches!(phase(pod), "Succeeded" | "Failed"))?;
     let node = node_name(&pod).and_then(|name| inputs.cache.get::<Node>("", name));
     let name = pod.name();

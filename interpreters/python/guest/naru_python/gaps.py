@@ -34,6 +34,7 @@ def install():
     outgoing.install()
     propagation.install()
     dbapi.install()
+    volumes.protect_project_files()
     sys.modules["_multiprocessing"] = _multiprocessing()
     sys.meta_path.insert(0, _Finder())
 

@@ -1,4 +1,4 @@
-"""Tells the files that outlive the container from those that do not, and refuses uploads that would be lost."""
+"""Tells the files that outlive the container from those that do not, and refuses writes that would be lost."""
 
 import functools
 import io
@@ -9,6 +9,10 @@ from wit_world.imports import wasi_filesystem_preopens_0_2_6 as preopens
 
 from .streams import drop
 
+PROJECT_DIR = "/app/"
+# As in `project/src/advice/scratch_paths.rs`.
+SCRATCH_DIRS = frozenset([".cache", ".next", "__pycache__", "cache", "log", "logs", "node_modules", "temp", "tmp"])
+
 
 def is_in_volume(path):
     """`path` is absolute."""
@@ -18,6 +22,33 @@ def is_in_volume(path):
 @functools.lru_cache(64)
 def log_once(message):
     print(f"naru: {message}", file=sys.stderr)
+
+
+def protect_project_files() -> None:
+    """A guest has neither native code nor other programs, so Python's audit events cover all of its files but SQLite's."""
+    if os.environ.get("NARU_PYTHON_READ_ONLY"):
+        sys.addaudithook(_audit)
+
+
+def _audit(event: str, arguments: tuple) -> None:
+    if event == "open":
+        name = arguments[0] if arguments[2] & os.O_WRONLY else None  # In WASI, O_RDWR includes this bit.
+    elif event in ("os.rename", "os.link"):
+        name = arguments[1]
+    else:
+        return
+    if name is None or isinstance(name, int):
+        return
+    path = os.path.abspath(os.fsdecode(name))
+    is_scratch = path.endswith(".log") or not SCRATCH_DIRS.isdisjoint(path.split("/"))
+    if path.startswith(PROJECT_DIR) and not is_scratch and not is_in_volume(path):
+        message = (
+            f"cannot write {path}, since a container loses its changes: to keep them, name a directory of their own with "
+            '--storage-path, or set `kind = "python-linux"` and give --storage-path /app; if they need not last, use /tmp, '
+            "or deploy with --no-storage"
+        )
+        log_once(message)  # The node finds it in the log, and `naru status` shows it.
+        raise PermissionError(message)
 
 
 def refuse_django_uploads(filesystem):

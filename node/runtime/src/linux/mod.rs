@@ -441,6 +441,14 @@ impl Backend for Linux {
         Some(self.find(container_id)?.changes_dir())
     }
 
+    fn working_dir(&self, container_id: &str) -> Option<PathBuf> {
+        Some(self.find(container_id)?.spec().cwd.clone())
+    }
+
+    fn conflicting_files(&self, container_id: &str) -> Vec<PathBuf> {
+        self.find(container_id).map(|container| container.conflicting_files().to_vec()).unwrap_or_default()
+    }
+
     fn is_compiling(&self, _: &Image) -> bool {
         false
     }

@@ -16,7 +16,7 @@ use naru_protocol::{KEPT_PATHS, STRICT_GROUPS};
 use rustix::process::{Resource, getrlimit};
 
 use crate::{
-    backend::{CreateRequest, command_line},
+    backend::{CreateRequest, PROJECT_DIR, command_line},
     mounts::{BoundMount, Mounted, Source, is_whole_volume, make_message_file},
     sandbox::LinuxSandbox,
 };
@@ -59,6 +59,7 @@ pub fn container(
     spec.image_volumes = image.volumes.iter().map(PathBuf::from).collect();
     let kept_paths = config.annotations.get(KEPT_PATHS).and_then(|paths| serde_json::from_str(paths).ok());
     spec.seeded_mounts = kept_paths.unwrap_or_default();
+    spec.project_mount = spec.seeded_mounts.iter().find(|path| *path == Path::new(PROJECT_DIR)).cloned();
     spec.rlimits = vec![open_files()];
     spec.is_read_only = security.readonly_rootfs;
     spec.no_new_privileges = security.no_new_privs;

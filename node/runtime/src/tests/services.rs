@@ -101,7 +101,14 @@ pub async fn runtime(dir: &tempfile::TempDir, cidr: &str) -> Runtime {
         containers,
     ));
     Runtime {
-        pods: Arc::new(Pods::new(images, network, wasm.clone(), Err("these are tests".to_owned()), None)),
+        pods: Arc::new(Pods::new(
+            images,
+            network,
+            wasm.clone(),
+            wasm.warnings.clone(),
+            Err("these are tests".to_owned()),
+            None,
+        )),
         wasm,
     }
 }

@@ -477,3 +477,32 @@ async fn a_container_that_has_frozen_one_of_its_processes_can_be_stopped() {
     assert_eq!(container.stop(Duration::ZERO).await.unwrap().code, 137);
     world.close().await;
 }
+
+#[tokio::test]
+async fn a_project_s_volume_has_the_files_of_one_image_at_a_time() {
+    let world = World::open().await;
+    let volume = world.dir.join("volume");
+    fs::create_dir(&volume).unwrap();
+    let spec = |id: &str, version: &str, script: &str| {
+        let layer = world.dir.join(version);
+        fs::create_dir_all(layer.join("app")).unwrap();
+        fs::write(layer.join("app/version"), version).unwrap();
+        let mut spec = world.script(id, script);
+        spec.rootfs = RootFs::Layers(vec![world.dir.join("base"), layer]);
+        spec.mounts = vec![Mount::bind(&volume, "/app")];
+        spec.project_mount = Some("/app".into());
+        spec
+    };
+    let server = world.run(spec("server", "v1", "until test -e /app/done; do sleep 0.05; done")).await;
+    let refusal = world.containers.create(spec("early", "v2", "true")).await.err().unwrap().to_string();
+    assert!(refusal.contains("another version"), "{refusal}");
+    assert_eq!(fs::read_to_string(volume.join("version")).unwrap(), "v1");
+    world.run(spec("task", "v1", "touch /app/done")).await;
+    server.wait().await.unwrap();
+    for container in world.containers.adopt().await.unwrap().0 {
+        container.wait().await.unwrap();
+    }
+    let next = world.run(spec("next", "v2", "test -e /app/done && grep -q v2 /app/version")).await;
+    assert_eq!(next.wait().await.unwrap().code, 0);
+    world.close().await;
+}

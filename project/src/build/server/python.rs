@@ -12,10 +12,7 @@ use super::{
 use crate::{
     base_image::BaseImage,
     build::{built::Built, interpreter, output, process, python::REFUSAL_RECORD},
-    detect::{
-        python::Python,
-        server::{PYTHON_PORT, PYTHON_VOLUME},
-    },
+    detect::{python::Python, server::PYTHON_PORT},
     file_rules::selection,
     manifest::{naru_toml::FILE_NAME, python_requirement::minor_version},
     program::{LayerEntry, ServerParts},
@@ -29,7 +26,6 @@ const DJANGO_HOSTS: (&str, &str) = (
     "/naru/naru_django_hosts.py",
     include_str!("../../../../interpreters/python/guest/naru_python/django_hosts.py"),
 );
-const KEPT_FILES: &str = include_str!("../../../../interpreters/servers/kept_files.py");
 const INSTALL: (&str, &str) = ("install.py", include_str!("../../../../interpreters/servers/install.py"));
 /// The modules that `install.py` shares with the build for WebAssembly.
 const MODULES: &[(&str, &str)] = interpreter::embed!["../../../../interpreters/python/host/":
@@ -50,10 +46,7 @@ impl Python {
         let found = selection::list(&installed, |path| path.ends_with("direct_url.json"))?;
         let packages = Mapping::new(&installed, PACKAGES_DIR).layer(found, LayerEntry::File)?;
         let mut own = Mapping::new(&self.dir, APP_DIR).project_layer(&self.dir)?;
-        let minor = base.variable("PYTHON_VERSION").and_then(minor_version).unwrap_or_default();
-        // Python imports this module at each start, so release commands and tasks have it, too.
-        let customization = format!("{PACKAGES_DIR}/lib/python{minor}/site-packages/usercustomize.py");
-        for (path, text) in [SERVE, DJANGO_HOSTS, (customization.as_str(), KEPT_FILES)] {
+        for (path, text) in [SERVE, DJANGO_HOSTS] {
             own.insert(path.into(), LayerEntry::Script(text));
         }
         let parts = ServerParts {
@@ -63,7 +56,6 @@ impl Python {
             programs_dir: Path::new(PACKAGES_DIR).join("bin"),
             env: vec![("PYTHONUSERBASE", PACKAGES_DIR), ("PYTHONUNBUFFERED", "1")],
             port: PYTHON_PORT,
-            database_volume: Some(PYTHON_VOLUME),
             ..ServerParts::default()
         };
         Ok(Built::Server(base, parts))

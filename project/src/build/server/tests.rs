@@ -62,8 +62,11 @@ fn the_stores_and_the_port_of_a_server_are_read_from_its_code() {
         let (_parent, dir) = project(&[FASTAPI, file]);
         let plan = Plan::detect(&dir).unwrap().unwrap();
         let Recipe::Server(server) = plan.recipe() else { panic!("no server") };
-        let found = server.local_sqlite(&Code::read(&dir).unwrap());
-        found.map(|found| found.map(|sqlite| sqlite.file)).map_err(|error| error.to_string())
+        let code = Code::read(&dir).unwrap();
+        server
+            .check_stores(&code)
+            .map(|()| code.sqlite().map(String::from))
+            .map_err(|error| error.to_string())
     };
     assert_eq!(check(("db.js", "require('better-sqlite3')")), Ok(Some("db.js".into())));
     assert!(check(("package.json", r#"{"dependencies": {"sqlite3": "5"}}"#)).unwrap().is_some());

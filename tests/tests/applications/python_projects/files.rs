@@ -35,13 +35,15 @@ pub async fn check_loss_needs_confirmation(
 ) {
     const WARNING: &str = "the SQLite database /tmp/orders outside a volume";
     let naru = |args: &[&str]| cluster.naru(&[args, &["--app", name]].concat());
+    exec(cluster, name, "open('/app/server.log', 'a')").ok();
+    for mode in ["w", "r+"] {
+        let refusal = exec(cluster, name, &format!("open('/app/notes.json', '{mode}')")).refused();
+        assert!(refusal.contains("cannot write /app/notes.json"), "{refusal}");
+    }
     // No periodic search has seen this file yet.
-    exec(cluster, name, "with open('/app/notes.json', 'w') as file: file.write('text')").ok();
+    exec(cluster, name, "with open('/notes.json', 'w') as file: file.write('text')").ok();
     let refusal = naru(&["restart"]).refused();
-    assert!(
-        refusal.contains("/app/notes.json outside a volume") && refusal.contains("add --yes"),
-        "{refusal}"
-    );
+    assert!(refusal.contains("/notes.json outside a volume") && refusal.contains("add --yes"), "{refusal}");
     exec(cluster, name, "sqlite3.connect('/tmp/orders').execute('CREATE TABLE t (a)')").ok();
     eventually("the status names the database", async || {
         let status = naru(&["status"]).ok();

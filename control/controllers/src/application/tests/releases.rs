@@ -57,6 +57,27 @@ impl Fixture {
 }
 
 #[test]
+fn a_release_has_a_volume_with_the_project_to_itself() {
+    let spec =
+        |image: &str| json!({ "image": image, "release": ["migrate"], "storage": { "paths": ["/app"] } });
+    let mut fixture = Fixture::with(spec("v1"));
+    fixture.finish_release(0);
+    for (image, code, expected) in [("v2", 1, "v1"), ("v3", 0, "v3")] {
+        fixture.apply(spec(image));
+        fixture.run_checking(|fixture| {
+            assert!(fixture.running_jobs().is_empty() || fixture.serving().is_empty())
+        });
+        assert!(
+            fixture.serving().is_empty() && fixture.ready().starts_with("Progressing"),
+            "{}",
+            fixture.ready()
+        );
+        fixture.finish_release(code);
+        assert_eq!(fixture.serving(), [expected]);
+    }
+}
+
+#[test]
 fn a_release_precedes_each_new_version_but_no_rollback_restart_or_secret() {
     let mut fixture = Fixture::released("v1@sha256:a");
     fixture.deploy(spec("v2"));

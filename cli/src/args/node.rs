@@ -28,6 +28,10 @@ pub struct NodeArgs {
     /// one of the cluster's addresses if that is 127.0.0.1, and in mode `loopback`].
     #[arg(long, value_name = "ADDR")]
     pub address: Option<std::net::IpAddr>,
+    /// Encrypt pods' traffic between this node and all others with the kernel's WireGuard, on UDP port 10272. Without this flag,
+    /// it is encrypted between two nodes if either has a public address.
+    #[arg(long)]
+    pub wireguard: bool,
     /// Seconds between the node's heartbeats. The servers' --node-monitor-grace-period must be several times as long [default: 10].
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=3600))]
     pub heartbeat_interval: Option<u64>,
@@ -91,11 +95,11 @@ pub struct CniArgs {
     pub cni_bin_dir: Vec<PathBuf>,
 }
 
-/// Settings for the Ingresses of a cluster without other hosts.
+/// Settings for Ingresses on the host's own addresses.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct IngressArgs {
     /// Leave the host's ports 80 and 443 to other programs. By default, Ingresses get them in network mode `host`, where
-    /// they are free.
+    /// they are free. Among other hosts, the node's own address serves them even so.
     #[arg(long)]
     pub no_host_ingress: bool,
 }

@@ -67,6 +67,7 @@ pub fn node(args: NodeArgs) -> NodeOptions {
         data_dir: args.data_dir,
         runtime_socket: args.runtime_socket,
         address: args.address,
+        requires_wireguard: args.wireguard,
         heartbeat_interval: args.heartbeat_interval.map(Duration::from_secs),
         cni_conf_dir: args.cni_conf_dir,
         cni_bin_dirs: args.cni.cni_bin_dir,

@@ -1,23 +1,29 @@
 //! The problems of the network between nodes.
 //!
 //! A node also loses its probes of a host that is down, which has an alert of its own. So the network is to blame only if two
-//! ready nodes name each other. They do for any fault between them, because a probe needs both directions.
+//! ready nodes name each other. They do for any fault between them, because a probe needs both directions. A node
+//! that blocks a ready one for lack of encryption needs no such confirmation, which a node of an older release would never give.
 
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, NodeCondition};
 use naru_model::{Object as _, pod::is_node_ready};
 
 use super::problem::{AlertName, Findings};
 
 /// The node condition whose message lists the addresses of the nodes that do not respond to probes.
 const CONDITION: &str = "RemotePodsUnreachable";
+/// Its reason if the node blocks the packets itself.
+const BLOCKED: &str = "EncryptionUnavailable";
 
 pub fn network_findings(nodes: &[Node]) -> Findings {
     let ready = nodes.iter().filter(|node| is_node_ready(node));
-    let reports: Vec<_> = ready.filter_map(|node| Some((node, report(node)?))).collect();
+    let reports: Vec<_> = ready.clone().filter_map(|node| Some((node, report(node)?))).collect();
     let mut findings = Findings::default();
-    for &(node, message) in &reports {
+    for &(node, report) in &reports {
         let (name, id) = (node.name(), AlertName::PodsUnreachable.of_host(node.name()));
-        if reports.iter().any(|&(other, reply)| names(message, other) && names(reply, node)) {
+        let is_blocking =
+            report.reason.as_deref() == Some(BLOCKED) && ready.clone().any(|other| names(report, other));
+        if is_blocking || reports.iter().any(|&(other, reply)| names(report, other) && names(reply, node)) {
+            let message = report.message.as_deref().unwrap_or_default();
             findings.problems.push(id.because(format!("on the node {name}, {message}")));
         } else {
             findings.undecided.insert(id);
@@ -28,15 +34,13 @@ pub fn network_findings(nodes: &[Node]) -> Findings {
     findings
 }
 
-fn report(node: &Node) -> Option<&str> {
+fn report(node: &Node) -> Option<&NodeCondition> {
     let mut conditions = node.status.as_ref()?.conditions.iter().flatten();
-    conditions
-        .find(|condition| condition.type_ == CONDITION && condition.status == "True")?
-        .message
-        .as_deref()
+    conditions.find(|condition| condition.type_ == CONDITION && condition.status == "True")
 }
 
-fn names(message: &str, node: &Node) -> bool {
+fn names(report: &NodeCondition, node: &Node) -> bool {
+    let message = report.message.as_deref().unwrap_or_default();
     let mut addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
     addresses.any(|entry| {
         entry.type_ == "InternalIP" && message.split([' ', ',', ':']).any(|word| word == entry.address)
@@ -51,12 +55,16 @@ mod tests {
 
     /// The nodes with a problem. Each node has the last byte of its address, its readiness, and the addresses that it names.
     fn blamed(nodes: &[(u8, &str, &str)]) -> Vec<String> {
+        blamed_with("ProbesLost", nodes)
+    }
+
+    fn blamed_with(reason: &str, nodes: &[(u8, &str, &str)]) -> Vec<String> {
         let node = |&(number, ready, lost): &(u8, &str, &str)| -> Node {
             let status = json!({
                 "addresses": [{ "type": "InternalIP", "address": format!("10.0.0.{number}") }],
                 "conditions": [
                     { "type": "Ready", "status": ready },
-                    { "type": CONDITION, "status": "True", "message": format!("lost to {lost}: open the port") },
+                    { "type": CONDITION, "status": "True", "reason": reason, "message": format!("lost to {lost}: open the port") },
                 ],
             });
             from_value(json!({ "metadata": { "name": format!("node-{number}") }, "status": status })).unwrap()
@@ -71,5 +79,11 @@ mod tests {
         assert_eq!(blamed(&[first, (2, "True", "10.0.0.1")]), ["node-1", "node-2"]);
         assert!(blamed(&[first, (2, "Unknown", "10.0.0.1")]).is_empty());
         assert!(blamed(&[first, (2, "True", "10.0.0.3, 10.0.0.11")]).is_empty());
+    }
+
+    #[test]
+    fn a_node_that_cannot_encrypt_for_a_ready_one_needs_no_confirmation() {
+        assert_eq!(blamed_with(BLOCKED, &[(1, "True", "10.0.0.2"), (2, "True", "")]), ["node-1"]);
+        assert!(blamed_with(BLOCKED, &[(1, "True", "10.0.0.2"), (2, "Unknown", "")]).is_empty());
     }
 }

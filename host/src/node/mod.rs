@@ -1,6 +1,7 @@
 //! `naru node`: runs a node agent, with a container runtime that outlives it.
 
 mod addresses;
+mod wireguard_key;
 
 use std::{
     path::{Path, PathBuf},
@@ -8,10 +9,10 @@ use std::{
     time::Duration,
 };
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use k8s_openapi::api::core::v1::Service;
 use kube::{Api, Client};
-use naru_agent::{AgentSettings, PodShutdown};
+use naru_agent::{AgentSettings, PodEncryption, PodShutdown, PublishedGateways};
 use naru_cni::Plugins;
 use naru_linux_containers::Error;
 use naru_tasks::{BackoffSchedule, Supervisor};
@@ -77,6 +78,11 @@ async fn serve(
     let plugins = Plugins::new(options.cni_conf_dir.clone(), options.cni_bin_dirs.clone());
     // A configuration that cannot be used counts, too: the runtime says what is wrong.
     let has_plugins = !matches!(plugins.network(), Ok(None));
+    ensure!(
+        !(options.requires_wireguard && has_plugins),
+        "--wireguard has no effect while the network plugins of {} connect the pods; leave it out, and let them encrypt",
+        options.cni_conf_dir.display()
+    );
     let addresses = NodeAddresses::find(&config, &service_ip, &name, options.address, has_plugins).await?;
     let record = HostRecord {
         host_address: addresses.on_host,
@@ -85,6 +91,11 @@ async fn serve(
         network_plugins: Some((std::path::absolute(options.cni_conf_dir)?, options.cni_bin_dirs)),
     };
     record.save(&data_dir);
+    ensure!(
+        !options.requires_wireguard || addresses.has_other_hosts,
+        "--wireguard has no effect, because no other host reaches this node; leave it out, or start a server in network mode \
+         `host` with --listen"
+    );
     node_dir::save_name(&data_dir, &name);
     join::warn_of_other_clock(config.clone()).await;
     let runtime = RuntimeSpec {
@@ -111,6 +122,10 @@ async fn serve(
     options.agent.apply_to(&mut settings)?;
     settings.node_addresses = addresses.all.iter().map(ToString::to_string).collect();
     settings.has_other_hosts = addresses.has_other_hosts;
+    settings.pod_encryption = addresses.has_other_hosts.then(|| PodEncryption {
+        private_key: wireguard_key::open(&data_dir),
+        is_required: options.requires_wireguard,
+    });
     // No other node may use the directory until this function returns.
     let claimed_dir = kubelet_dir::choose(options.agent.kubelet_dir.as_deref(), addresses.on_host.is_some())?;
     if let Some(claimed_dir) = &claimed_dir {
@@ -118,11 +133,10 @@ async fn serve(
     }
     saved_settings.save();
     let supervisor = Supervisor::default();
-    settings.published.default_gateway = true;
-    // Among other hosts, Ingresses have the node's address, as all load balancers do.
+    let ingresses = addresses.on_host.is_some() && options.agent.has_host_ingress;
+    settings.published = PublishedGateways { default_gateway: true, ingresses };
     if let Some(address) = addresses.on_host.filter(|_| !addresses.has_other_hosts) {
         settings.more_node_port_addresses = host_addresses::follow(address, &supervisor).await?;
-        settings.published.ingresses = options.agent.has_host_ingress;
     }
     settings.own_runtime = Some(OwnRuntime::start(runtime.clone(), &supervisor));
     keep_runtime(runtime, &supervisor);

@@ -23,6 +23,8 @@ pub struct NodeOptions {
     pub data_dir: Option<PathBuf>,
     pub runtime_socket: Option<PathBuf>,
     pub address: Option<IpAddr>,
+    /// Whether pods' traffic is also encrypted between private addresses.
+    pub requires_wireguard: bool,
     pub heartbeat_interval: Option<Duration>,
     pub cni_conf_dir: PathBuf,
     pub cni_bin_dirs: Vec<PathBuf>,

@@ -220,6 +220,8 @@ pub const SETTINGS: &[Setting] = &[
     own("gateway.naru.dev/acme-certificate", Field::Label, &["Secret"], "The Secret has a certificate that the cluster has ordered. Nodes may read it."),
     own("gateway.naru.dev/revision", Field::Annotation, &["CustomResourceDefinition"], "The revision of the Gateway API's definitions that Naru has installed."),
     own("naru.dev/node-key", Field::Annotation, &["Node"], "The digest of the key with which a token gets the node's certificate again."),
+    own("naru.dev/wireguard-key", Field::Annotation, &["Node"], "The node's public key for [WireGuard](several-hosts.md#encryption)."),
+    own("naru.dev/wireguard-required", Field::Annotation, &["Node"], "The node has `--wireguard`."),
     own("naru.dev/node", Field::Label, &["PersistentVolume"], "The node that has the volume's directory."),
     own("naru.dev/offered", Field::Annotation, &["Lease"], "The holder offers a floating address to other nodes."),
     own("naru.dev/csi-controllers", Field::Annotation, &["CSINode"], "The drivers whose controller service is available on the node."),

@@ -43,6 +43,7 @@ mod node; // Handles that most tasks share.
 mod node_api; // The node's own HTTPS server.
 mod node_status; // Registers the node, and renews its Lease.
 mod pod; // The model of a pod, and pure decisions.
+mod pod_encryption; // The node's WireGuard key, and those of others.
 mod runtime; // The container runtime.
 mod runtime_requests; // Events and tokens for the runtime.
 mod runtime_upgrade; // Replaces a runtime of another build.
@@ -72,10 +73,12 @@ use metrics::AgentMetrics;
 use node::NodeContext;
 use node_api::NodeApi;
 use node_status::{NodeStatus, host_allocatable};
+pub use pod_encryption::{PODS_UNREACHABLE, PodEncryption};
 use runtime::{GrpcRuntime, Runtime};
 use runtime_requests::RuntimeRequests;
 use runtime_upgrade::RuntimeUpgrade;
 pub use runtime_upgrade::{RuntimeBuild, UpgradableRuntime};
+pub use services::agent_address;
 use services::{DataPlaneFeed, GatewayFeed, NetworkState, NodeFeed};
 pub use settings::{AgentError, AgentSettings, NodeApiPort, PublishedGateways, Reserved};
 pub use shutdown::PodShutdown;
@@ -170,9 +173,9 @@ fn start_feeds(
     // On a single host, agents listen on addresses of the cluster, which no Service can claim.
     let (agent_addresses, agents) = watch::channel((!settings.has_other_hosts).then(Default::default));
     if let Some(address) = settings.node_addresses.first().filter(|_| settings.has_other_hosts).cloned() {
-        let (node, _, client) = handles();
+        let ((node, _, client), encryption) = (handles(), settings.pod_encryption.clone());
         supervisor.keep("node feed", move |shutdown| {
-            NodeFeed::new(node.clone(), address.clone(), agent_addresses.clone())
+            NodeFeed::new(node.clone(), address.clone(), encryption.clone(), agent_addresses.clone())
                 .run(client.clone(), shutdown)
         });
     }

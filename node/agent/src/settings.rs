@@ -13,7 +13,10 @@ use rustls::client::ResolvesClientCert;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::{cluster::ApiServers, runtime_upgrade::UpgradableRuntime, shutdown::PodShutdown};
+use crate::{
+    cluster::ApiServers, pod_encryption::PodEncryption, runtime_upgrade::UpgradableRuntime,
+    shutdown::PodShutdown,
+};
 
 /// The settings of one agent. Several agents may run in one process, each with its own data directory and runtime
 /// socket.
@@ -31,7 +34,7 @@ pub struct AgentSettings {
     /// Extra addresses for node ports and host ports, not listed in the Node object. Ports already in use on them are
     /// skipped.
     pub more_node_port_addresses: watch::Receiver<Vec<String>>,
-    /// The gateways whose ports are also served on localhost and on `more_node_port_addresses`, where they are free.
+    /// The gateways whose ports are also served on the host's other addresses, where they are free.
     pub published: PublishedGateways,
     /// The directory for pods' volumes and the agent's own state.
     pub data_dir: PathBuf,
@@ -64,6 +67,8 @@ pub struct AgentSettings {
     /// Whether other hosts reach the node at its first address, so that its pods and theirs form one network. Requires
     /// a runtime in network mode `host`.
     pub has_other_hosts: bool,
+    /// Set if the node has other hosts.
+    pub pod_encryption: Option<PodEncryption>,
     /// Pods are evicted when the node has less free memory than this, or the disk of `data_dir` less free space.
     pub eviction: EvictionThresholds,
     pub reserved: Reserved,
@@ -133,6 +138,7 @@ impl AgentSettings {
             memory_bytes: None,
             is_host_shared: false,
             has_other_hosts: false,
+            pod_encryption: None,
             eviction: EvictionThresholds::default(),
             reserved: Reserved::default(),
             heartbeat: Duration::from_secs(10),

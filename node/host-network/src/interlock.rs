@@ -10,16 +10,14 @@
 use std::{
     collections::BTreeSet,
     fs::File,
-    io::{self, Read as _, Write as _},
+    io,
     net::{IpAddr, Ipv4Addr},
 };
 
-use rustix::net::{AddressFamily, SocketFlags, SocketType, netlink, socket_with};
+use rustix::net::{AddressFamily, netlink};
 
-use crate::netlink::{HEADER_BYTES, messages};
+use crate::blocking_netlink::{open, request};
 
-const NLMSG_ERROR: u16 = 2;
-const NLMSG_DONE: u16 = 3;
 const XFRM_MSG_DELPOLICY: u16 = 0x14;
 const XFRM_MSG_GETPOLICY: u16 = 0x15;
 const XFRM_MSG_UPDPOLICY: u16 = 0x19;
@@ -28,8 +26,6 @@ const XFRM_POLICY_BLOCK: u8 = 1;
 /// `XFRM_POLICY_IN` and `XFRM_POLICY_FWD`: packets for this host's sockets, and those that it forwards.
 const DIRECTIONS: [u8; 2] = [0, 2];
 
-/// The kernel sends a list in datagrams of at most this size.
-const BATCH_BYTES: usize = 32 << 10;
 /// The size of `xfrm_userpolicy_info`, and the offsets of its fields.
 const INFO_BYTES: usize = 168;
 const FAMILY: usize = 40;
@@ -86,7 +82,7 @@ impl Interlock {
     /// The kernel lacks `CONFIG_XFRM_USER`, or the process `CAP_NET_ADMIN`.
     pub async fn set(self, pods: BTreeSet<(PacketEnd, IpAddr)>) -> io::Result<()> {
         // A socket belongs to the network namespace of the thread that opens it.
-        let socket = open()?;
+        let socket = open(netlink::XFRM)?;
         tokio::task::spawn_blocking(move || self.reconcile(&socket, &pods)).await?
     }
 
@@ -114,7 +110,9 @@ impl Interlock {
 
     /// Whether the node has any policy, perhaps from an earlier process.
     pub fn is_set(self) -> bool {
-        open().and_then(|socket| self.installed(&socket)).is_ok_and(|installed| !installed.is_empty())
+        open(netlink::XFRM)
+            .and_then(|socket| self.installed(&socket))
+            .is_ok_and(|installed| !installed.is_empty())
     }
 
     fn installed(self, socket: &File) -> io::Result<BTreeSet<XfrmPolicy>> {
@@ -159,29 +157,5 @@ impl XfrmPolicy {
             };
             Some(Self { end, address, direction: info[DIRECTION] })
         })
-    }
-}
-
-fn open() -> io::Result<File> {
-    Ok(socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, Some(netlink::XFRM))?
-        .into())
-}
-
-/// Sends a netlink request. Returns the payloads of the responses before the final one.
-fn request(mut socket: &File, kind: u16, flags: i32, payload: &[u8]) -> io::Result<Vec<Vec<u8>>> {
-    let (length, flags) = ((HEADER_BYTES + payload.len()) as u32, (flags | libc::NLM_F_REQUEST) as u16);
-    let message: [&[u8]; 5] =
-        [&length.to_ne_bytes(), &kind.to_ne_bytes(), &flags.to_ne_bytes(), &[0; 8], payload];
-    socket.write_all(&message.concat())?;
-    let (mut batch, mut responses) = (vec![0; BATCH_BYTES], Vec::new());
-    loop {
-        let received = socket.read(&mut batch)?;
-        for (kind, payload) in messages(&batch[..received]) {
-            if matches!(kind, NLMSG_ERROR | NLMSG_DONE) {
-                let code = payload.first_chunk().map_or(0, |code| i32::from_ne_bytes(*code));
-                return if code < 0 { Err(io::Error::from_raw_os_error(-code)) } else { Ok(responses) };
-            }
-            responses.push(payload.to_vec());
-        }
     }
 }

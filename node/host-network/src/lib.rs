@@ -11,11 +11,12 @@
 
 mod announcer; // Gratuitous ARP and neighbour advertisements.
 mod api_address; // Where pods reach an API server of their own host.
+mod blocking_netlink; // Requests about XFRM and WireGuard.
 mod cluster_tables; // Restores the tables for masquerading and against spoofing.
 mod firewall; // Detects host firewalls that block pods.
 mod floating; // Addresses that move between hosts.
 mod forwarding; // Rules in the FORWARD chain of iptables.
-mod hosts; // Routes to pods on other hosts.
+mod hosts; // Connects the pods of other hosts.
 mod interlock; // Blocks pods while their nftables rules are missing.
 mod ipv6; // IPv6 addresses of pods, services and nodes.
 mod link_local; // Keeps pods from a cloud's metadata service.
@@ -23,12 +24,16 @@ mod masquerade; // Source NAT for connections from pods to other hosts.
 mod namespace; // Network namespaces as files.
 mod netlink; // Requests to the kernel.
 mod nft; // Runs nftables commands.
-mod paths; // Chooses between direct routes and the tunnel.
+mod node_routes; // The routes to one other node.
+mod path_fault; // Why pods do not reach another host.
+mod paths; // Chooses between the tunnel and direct routes.
+mod peers; // Which nodes need encryption.
 mod probe; // Tests the network between two hosts.
 mod ruleset; // Observes the nftables ruleset.
 mod spoofing; // Drops packets with spoofed source addresses.
 mod table_watch; // Notices changes of nftables tables by other programs.
 mod tcp_sockets; // Lists and resets the connections of an address.
+mod wireguard; // The encrypted tunnel.
 
 use std::{
     collections::BTreeSet,
@@ -43,7 +48,7 @@ pub use api_address::{is_local_api_address, local_api_address};
 pub use cluster_tables::ClusterTables;
 pub use firewall::Firewall;
 pub use floating::{FloatingAddress, remove_abandoned_floating_rules};
-pub use hosts::{NodeRange, Way};
+pub use hosts::is_tunnel_address;
 pub use interlock::{Interlock, PacketEnd};
 pub use ipv6::ipv6;
 pub use link_local::{deny_link_local, is_link_local};
@@ -52,11 +57,14 @@ pub use namespace::Namespace;
 use netlink::Netlink;
 pub use netlink::list_addresses;
 pub use nft::{nft, remove_table};
-pub use paths::{Paths, probe_routed_nodes};
-pub use probe::PathFault;
+pub use node_routes::Way;
+pub use path_fault::PathFault;
+pub use paths::{ENCRYPTION_UNAVAILABLE, PathProblem, Paths, RoutedNode, probe_routed_nodes};
+pub use peers::{NodeRange, Peers, PublishedKey};
 pub use ruleset::{TableDeletions, Tables};
 pub use table_watch::{TableChange, TableWatch};
 pub use tcp_sockets::TcpSockets;
+pub use wireguard::{PrivateKey, PublicKey, WIREGUARD_PORT};
 
 /// The default gateway of every pod. No interface has this address: a neighbour entry maps it to the host end of the
 /// pod's veth pair.
@@ -76,6 +84,10 @@ pub enum NetworkError {
          rename or remove it"
     )]
     Foreign(String),
+    #[error(
+        "pods' packets to other hosts must be encrypted, but the kernel lacks WireGuard; install its module wireguard"
+    )]
+    NoWireGuard,
 }
 
 impl NetworkError {
@@ -159,8 +171,6 @@ impl HostNetwork {
             forwarding::remove(all).await;
         }
         remove_table("ip", &table_name(all.network())).await;
-        // Routes to hosts on the same segment need no tunnel, and may exist without one.
-        self.set_host_routes(cluster, &[]).await?;
         self.disconnect_nodes(cluster).await
     }
 
@@ -215,13 +225,16 @@ impl HostNetwork {
         inside: &Netlink,
         address: Ipv4Addr,
     ) -> Result<(), NetworkError> {
-        // Packets must fit into the tunnel to other hosts, if there is one.
+        // Packets must fit into the tunnels to other hosts, if there are any.
         let cluster = Block::of(address);
-        let tunnel = match cluster {
-            Some(cluster) => self.netlink.find(&hosts::tunnel_name(cluster)).await?,
-            None => None,
+        let tunnels = match cluster {
+            Some(cluster) => [
+                self.netlink.find(&hosts::tunnel_name(cluster)).await?,
+                wireguard::find(&self.netlink, cluster).await?,
+            ],
+            None => [None, None],
         };
-        let mtu = tunnel.map(|tunnel| tunnel.mtu);
+        let mtu = tunnels.into_iter().flatten().map(|tunnel| tunnel.mtu).min();
         self.netlink.add_veth(outside, "eth0", namespace, mtu).await?;
         let outer = self.netlink.set_up(outside).await?;
         inside.set_up("lo").await?;

@@ -10,11 +10,11 @@ use futures::{FutureExt as _, Stream, TryStreamExt as _};
 use ipnet::{IpNet, Ipv6Net};
 use rtnetlink::{
     AddressMessageBuilder, Handle, LinkGetRequest, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVxlan,
-    NeighbourMessageBuilder, RouteMessageBuilder,
+    LinkWireguard, NeighbourMessageBuilder, RouteMessageBuilder,
     packet_route::{
         AddressFamily,
         address::{AddressAttribute, AddressHeaderFlags, AddressMessage},
-        link::{InfoData, InfoVeth, InfoVxlan, LinkAttribute, LinkInfo, LinkMessage},
+        link::{InfoData, InfoKind, InfoVeth, InfoVxlan, LinkAttribute, LinkInfo, LinkMessage},
         neighbour::{NeighbourFlags, NeighbourState},
         route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteScope, RouteType},
     },
@@ -54,6 +54,7 @@ pub struct Interface {
     pub mtu: u32,
     /// Set if the interface is a VXLAN tunnel.
     pub tunnel: Option<Tunnel>,
+    pub is_wireguard: bool,
 }
 
 /// An address of an interface.
@@ -242,6 +243,11 @@ impl Netlink {
             .build();
         let done = self.handle.link().add(message).execute().await;
         done.map_err(failed(format!("cannot make the VXLAN interface {name}")))
+    }
+
+    pub async fn add_wireguard(&self, name: &str) -> Result<(), NetworkError> {
+        let done = self.handle.link().add(LinkWireguard::new(name).build()).execute().await;
+        done.map_err(failed(format!("cannot make the WireGuard interface {name}")))
     }
 
     /// Tells a tunnel which host has the hardware address `hardware`.
@@ -527,13 +533,21 @@ async fn find(request: LinkGetRequest) -> Result<Option<Interface>, rtnetlink::E
 }
 
 fn interface(message: &LinkMessage) -> Interface {
-    let mut interface =
-        Interface { index: message.header.index, hardware_address: Vec::new(), mtu: 0, tunnel: None };
+    let mut interface = Interface {
+        index: message.header.index,
+        hardware_address: Vec::new(),
+        mtu: 0,
+        tunnel: None,
+        is_wireguard: false,
+    };
     for attribute in &message.attributes {
         match attribute {
             LinkAttribute::Address(address) => interface.hardware_address.clone_from(address),
             LinkAttribute::Mtu(mtu) => interface.mtu = *mtu,
-            LinkAttribute::LinkInfo(infos) => interface.tunnel = infos.iter().find_map(tunnel),
+            LinkAttribute::LinkInfo(infos) => {
+                interface.tunnel = infos.iter().find_map(tunnel);
+                interface.is_wireguard = infos.contains(&LinkInfo::Kind(InfoKind::Wireguard));
+            }
             _ => {}
         }
     }

@@ -1,140 +1,182 @@
-//! Keeps probing the paths to other nodes' pods, and chooses between the direct route and the tunnel.
+//! Keeps probing the paths to other nodes' pods, and chooses between the tunnel and the direct route.
 //!
-//! Clouds put hosts on one segment, but drop packets with addresses that they have not given out. Other networks carry those,
-//! but their firewalls were never opened for the tunnel. So a direct route stays only while probes pass it, and gives way
-//! only to a tunnel that a probe has passed. Nodes need not agree: a probe's response takes the other node's route, so each
-//! node notices when its own choice does not work with that of the other, whichever release that runs.
+//! Clouds put hosts on one segment, but drop packets with addresses that they have not given out. So packets take the tunnel
+//! until a probe has passed the direct route. Other networks carry those addresses, but their firewalls were never opened for
+//! the tunnel. So a direct route that loses probes gives way only to a tunnel that passes one, and not when a host is down.
+//!
+//! Nodes need not agree: a probe's response takes the other node's route, so each node notices when its own choice does not
+//! work with that of the other, whichever release that runs. Packets that must be encrypted have only one way.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr},
 };
 
-use futures::future::join_all;
+use futures::future::{join_all, try_join};
 use ipnet::IpNet;
 use naru_model::loopback::Block;
 
 use crate::{
-    NetworkError, NodeRange,
-    hosts::{Way, on_other_hosts, way_to},
-    netlink::Netlink,
-    probe::{PathFault, probe, responds},
+    NetworkError, NodeRange, PathFault, Peers,
+    hosts::tunnel_name,
+    netlink::{HostRoute, Netlink},
+    node_routes::{Way, chosen_way, interface_to},
+    peers::{Protection, is_public},
+    probe::probe,
+    wireguard,
 };
 
+/// The reason of a [`PathProblem`] that the node has found in itself or in the Nodes, and not by lost probes.
+pub const ENCRYPTION_UNAVAILABLE: &str = "EncryptionUnavailable";
 /// A path that works is probed in one of this many rounds, and any other in each.
 const ROUNDS_PER_CHECK: u64 = 5;
 /// The number of failed probes in a row from which a fault is reported.
 const REPORT_AFTER: u32 = 5;
-/// The number of unanswered probes in a row after which the direct route gets another chance. The other node must have had
-/// time to move to the tunnel as well.
-const LEAVE_TUNNEL_AFTER: u32 = 10;
 
 /// The results of a node's probes of the other nodes.
 #[derive(Debug, Default)]
 pub struct Paths {
     round: u64,
-    /// By the address of the other node.
-    states: BTreeMap<Ipv4Addr, PathState>,
+    /// The fault of each failing path and the number of its failures in a row, by the address of the other node.
+    faults: BTreeMap<Ipv4Addr, (PathFault, u32)>,
 }
 
-#[derive(Debug, Default, Clone, Copy)]
-struct PathState {
-    /// The result of the last probe.
-    fault: Option<PathFault>,
-    failures: u32,
-    unanswered_in_tunnel: u32,
+/// The reason and the message of a node's condition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PathProblem {
+    pub reason: &'static str,
+    pub message: String,
 }
 
-/// The outcome of one round for one node.
+/// The result of one probe of a node to whose pods this host has a route.
 #[derive(Debug, Clone, Copy)]
-struct Observation {
-    /// `None` if there is nothing to choose.
-    way: Option<Way>,
-    fault: Option<PathFault>,
-    /// The tunnel has carried a probe between two that the direct route has lost.
-    needs_tunnel: bool,
+pub struct RoutedNode {
+    pub address: Ipv4Addr,
+    pub fault: Option<PathFault>,
+    pub is_encrypted: bool,
+    /// Whether that node or this one has a public address.
+    pub is_public: bool,
 }
 
 impl Paths {
+    /// Makes the next round probe all nodes.
+    pub fn recheck_all(&mut self) {
+        self.round = 0;
+    }
+
     /// Runs one round of probes, which takes some seconds at most. Returns the changes for
     /// [`HostNetwork::reroute_nodes`](crate::HostNetwork::reroute_nodes).
-    pub async fn probe(
-        &mut self,
-        own: NodeRange,
-        nodes: &[NodeRange],
-    ) -> Result<Vec<(NodeRange, Way)>, NetworkError> {
-        let Some(cluster) = Block::of(own.pods.network()) else { return Ok(Vec::new()) };
-        let mut others = on_other_hosts(cluster, own, nodes);
-        self.states.retain(|address, _| others.iter().any(|node| node.address == *address));
-        self.round += 1;
+    pub async fn probe(&mut self, peers: &Peers) -> Result<Vec<(NodeRange, Way)>, NetworkError> {
+        self.faults.retain(|address, _| peers.nodes().any(|node| node.address == *address));
+        let mut due = peers.others.clone();
         if !self.round.is_multiple_of(ROUNDS_PER_CHECK) {
-            others.retain(|node| self.states.get(&node.address).is_none_or(|state| state.fault.is_some()));
+            due.retain(|(node, _)| self.faults.contains_key(&node.address));
         }
-        if others.is_empty() {
+        self.round += 1;
+        if due.is_empty() {
             return Ok(Vec::new());
         }
         let routes = Netlink::open()?.host_routes().await?;
-        let probes: Vec<_> = others.iter().map(|node| observe(own, *node, way_to(*node, &routes))).collect();
-        let observations = join_all(probes).await;
+        let probes: Vec<_> =
+            due.iter().map(|&(node, protection)| observe(peers.own, node, protection, &routes)).collect();
         let mut changes = Vec::new();
-        for (node, observation) in others.into_iter().zip(observations) {
-            let way = self.states.entry(node.address).or_default().update(observation);
+        for ((node, _), (way, fault)) in due.into_iter().zip(join_all(probes).await) {
+            self.record(node.address, fault);
             changes.extend(way.map(|way| (node, way)));
         }
         Ok(changes)
     }
 
     /// Names the addresses of the nodes whose pods have been out of reach for a while, and says what to do.
-    pub fn problem(&self) -> Option<String> {
-        let sentence = |fault: PathFault| {
-            let lasting = self
-                .states
-                .iter()
-                .filter(|(_, state)| state.fault == Some(fault) && state.failures >= REPORT_AFTER);
-            let nodes: Vec<_> = lasting.map(|(address, _)| *address).collect();
-            (!nodes.is_empty()).then(|| format!("{}: {}", fault.describe(&nodes), fault.advice()))
-        };
-        let faults = [PathFault::NoResponse, PathFault::LargePacketsLost];
-        let sentences: Vec<_> = faults.into_iter().filter_map(sentence).collect();
-        (!sentences.is_empty()).then(|| sentences.join("; "))
-    }
-}
-
-impl PathState {
-    /// Returns the way that the node's packets should take from now on, if that changes.
-    fn update(&mut self, Observation { way, fault, needs_tunnel }: Observation) -> Option<Way> {
-        let is_unanswered = way == Some(Way::Tunnel) && fault == Some(PathFault::NoResponse);
-        *self = Self {
-            fault,
-            failures: if fault.is_some() { self.failures.saturating_add(1) } else { 0 },
-            unanswered_in_tunnel: if is_unanswered { self.unanswered_in_tunnel.saturating_add(1) } else { 0 },
-        };
-        if needs_tunnel {
-            return Some(Way::Tunnel);
+    pub fn problem(&self) -> Option<PathProblem> {
+        let mut lasting = BTreeMap::<_, Vec<_>>::new();
+        for (address, (fault, _)) in self.faults.iter().filter(|(_, (_, count))| *count >= REPORT_AFTER) {
+            lasting.entry(*fault).or_default().push(*address);
         }
-        (self.unanswered_in_tunnel >= LEAVE_TUNNEL_AFTER).then_some(Way::Direct)
+        let sentences: Vec<_> = lasting
+            .iter()
+            .map(|(fault, nodes)| format!("{}: {}", fault.describe(nodes), fault.advice()))
+            .collect();
+        let is_blocking = lasting.keys().any(|fault| fault.prevents_encryption());
+        let reason = if is_blocking { ENCRYPTION_UNAVAILABLE } else { "ProbesLost" };
+        (!sentences.is_empty()).then(|| PathProblem { reason, message: sentences.join("; ") })
+    }
+
+    fn record(&mut self, node: Ipv4Addr, fault: Option<PathFault>) {
+        let failures = self.faults.remove(&node).map_or(0, |(_, failures)| failures);
+        self.faults.extend(fault.map(|fault| (node, (fault, failures.saturating_add(1)))));
     }
 }
 
-async fn observe(own: NodeRange, node: NodeRange, way: Option<Way>) -> Observation {
-    let (from, to) = (own.pods.network(), node.pods.network());
-    let fault = probe(from, to).await.err();
-    // The second attempt tells a network that drops the packets from a host that has only just come up.
-    let needs_tunnel = way == Some(Way::Direct)
-        && fault == Some(PathFault::NoResponse)
-        && responds(own.tunnel_probe_address(), node.tunnel_probe_address()).await
-        && !responds(from, to).await;
-    Observation { way, fault, needs_tunnel }
+/// Probes one node. Returns the way that its packets should take from now on, if that changes, and the fault.
+async fn observe(
+    own: NodeRange,
+    node: NodeRange,
+    protection: Protection,
+    routes: &[HostRoute],
+) -> (Option<Way>, Option<PathFault>) {
+    let first = async || probe(own.pods.network(), node.pods.network()).await.err();
+    let last = async || probe(own.pods.broadcast(), node.pods.broadcast()).await.err();
+    let fault = match (protection, interface_to(node.pods.into(), routes), chosen_way(node, routes)) {
+        (Protection::Blocked(fault), ..) => Some(fault),
+        (Protection::Encrypted(_), None, _) if wireguard::is_missing() => Some(PathFault::NoWireGuard),
+        (Protection::Encrypted(_), None, _) => Some(PathFault::WireGuardDown),
+        (Protection::Encrypted(_), Some(interface), _) => {
+            first().await.map(|fault| in_wireguard(fault, interface, node.pods.into()))
+        }
+        (Protection::Cleartext, _, None) => first().await,
+        (Protection::Cleartext, _, Some(way)) => {
+            let (next, fault) = choose(way, last, first).await;
+            return ((next != way).then_some(next), fault);
+        }
+    };
+    (None, fault)
 }
 
-/// Probes each node to whose pods this host has a route, once. Returns the nodes' addresses, each with its fault, if any.
-pub async fn probe_routed_nodes() -> Result<Vec<(Ipv4Addr, Option<PathFault>)>, NetworkError> {
+/// The next way to a node on the same segment, and its fault. `direct` and `tunnel` send a probe each.
+async fn choose<Direct, Tunnel>(
+    way: Way,
+    direct: impl Fn() -> Direct,
+    tunnel: impl Fn() -> Tunnel,
+) -> (Way, Option<PathFault>)
+where
+    Direct: Future<Output = Option<PathFault>>,
+    Tunnel: Future<Output = Option<PathFault>>,
+{
+    if way == Way::Direct {
+        let fault = direct().await;
+        return (if fault.is_some() { Way::InDoubt } else { Way::Direct }, fault);
+    }
+    // A direct route that works must not wait for the timeout of a tunnel that does not.
+    let faults = try_join(async { direct().await.ok_or(()) }, async { Ok(tunnel().await) }).await;
+    match (way, faults) {
+        (_, Err(())) => (Way::Direct, None),
+        (Way::Tunnel, Ok((_, in_tunnel))) => (way, in_tunnel),
+        // The second attempt tells a network that drops the packets from a host that has only just come up.
+        (_, Ok((_, None))) => (if direct().await.is_some() { Way::Tunnel } else { Way::Direct }, None),
+        (_, Ok((fault, Some(_)))) => (way, Some(fault)),
+    }
+}
+
+/// Explains the fault of a probe through the WireGuard interface with this index.
+fn in_wireguard(fault: PathFault, interface: u32, pods: IpNet) -> PathFault {
+    match fault {
+        PathFault::NoResponse if wireguard::ranges_without_session(interface).contains(&pods) => {
+            PathFault::NoHandshake
+        }
+        PathFault::NoResponse => PathFault::NoResponseInSession,
+        other => other,
+    }
+}
+
+/// Probes each node to whose pods this host has a route, once.
+pub async fn probe_routed_nodes() -> Result<Vec<RoutedNode>, NetworkError> {
     let netlink = Netlink::open()?;
-    let own = netlink.addresses().await?;
+    let own: BTreeSet<_> = netlink.addresses().await?.into_iter().collect();
     let mut probes = Vec::new();
     for route in netlink.host_routes().await? {
         let (IpNet::V4(pods), Some(hop)) = (route.range, route.hop) else { continue };
-        let (IpAddr::V4(node), Some(cluster)) = (hop.gateway, Block::of(pods.network())) else { continue };
+        let (IpAddr::V4(address), Some(cluster)) = (hop.gateway, Block::of(pods.network())) else { continue };
         // The tunnel has the first address of this node's range.
         let from = own.iter().find_map(|address| match address {
             IpAddr::V4(address) if cluster.pod_pool().iter().any(|pool| pool.contains(address)) => {
@@ -142,36 +184,48 @@ pub async fn probe_routed_nodes() -> Result<Vec<(Ipv4Addr, Option<PathFault>)>, 
             }
             _ => None,
         });
-        // A route to a single address only serves probes of the tunnel.
-        if let Some(from) = from.filter(|_| pods.prefix_len() < 32) {
-            probes.push(async move { (node, probe(from, pods.network()).await.err()) });
-        }
+        // A route to a single address only serves probes.
+        let Some(from) = from.filter(|_| pods.prefix_len() < 32) else { continue };
+        let is_encrypted =
+            wireguard::find(&netlink, cluster).await?.is_some_and(|found| found.index == hop.interface);
+        let tunnel = netlink.find(&tunnel_name(cluster)).await?.and_then(|found| found.tunnel);
+        let is_public = is_public(address) || tunnel.is_some_and(|tunnel| is_public(tunnel.address));
+        probes.push(async move {
+            let explain =
+                |fault| if is_encrypted { in_wireguard(fault, hop.interface, route.range) } else { fault };
+            let fault = probe(from, pods.network()).await.err().map(explain);
+            RoutedNode { address, fault, is_encrypted, is_public }
+        });
     }
     Ok(join_all(probes).await)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::future::{pending, ready};
+
     use super::*;
 
-    fn unanswered(way: Way) -> Observation {
-        Observation { way: Some(way), fault: Some(PathFault::NoResponse), needs_tunnel: false }
-    }
+    const LOST: Option<PathFault> = Some(PathFault::NoResponse);
 
-    #[test]
-    fn a_direct_route_gives_way_only_to_a_tunnel_that_works() {
-        let mut state = PathState::default();
-        for _ in 0..=LEAVE_TUNNEL_AFTER {
-            assert_eq!(state.update(unanswered(Way::Direct)), None);
+    #[tokio::test]
+    async fn packets_move_only_to_a_way_that_a_probe_has_passed() {
+        let too_large = Some(PathFault::LargePacketsLost);
+        for (way, direct, tunnel, expected) in [
+            (Way::Tunnel, None, None, (Way::Direct, None)),
+            (Way::Tunnel, LOST, None, (Way::Tunnel, None)),
+            (Way::Tunnel, too_large, None, (Way::Tunnel, None)),
+            (Way::Tunnel, too_large, LOST, (Way::Tunnel, LOST)),
+            (Way::Direct, None, LOST, (Way::Direct, None)),
+            (Way::Direct, LOST, None, (Way::InDoubt, LOST)),
+            (Way::InDoubt, None, None, (Way::Direct, None)),
+            (Way::InDoubt, LOST, None, (Way::Tunnel, None)),
+            (Way::InDoubt, too_large, LOST, (Way::InDoubt, too_large)),
+        ] {
+            let chosen = choose(way, || ready(direct), || ready(tunnel)).await;
+            assert_eq!(chosen, expected, "{way:?}, {direct:?}, {tunnel:?}");
         }
-        assert_eq!(
-            state.update(Observation { needs_tunnel: true, ..unanswered(Way::Direct) }),
-            Some(Way::Tunnel)
-        );
-        for _ in 1..LEAVE_TUNNEL_AFTER {
-            assert_eq!(state.update(unanswered(Way::Tunnel)), None);
-        }
-        assert_eq!(state.update(unanswered(Way::Tunnel)), Some(Way::Direct));
+        assert_eq!(choose(Way::Tunnel, || ready(None), pending).await, (Way::Direct, None));
     }
 
     #[test]
@@ -179,10 +233,14 @@ mod tests {
         let (mut paths, node) = (Paths::default(), Ipv4Addr::new(10, 0, 0, 2));
         for _ in 0..REPORT_AFTER {
             assert_eq!(paths.problem(), None);
-            paths.states.entry(node).or_default().update(unanswered(Way::Direct));
+            paths.record(node, LOST);
         }
-        assert!(paths.problem().unwrap().contains("to and from 10.0.0.2: let UDP port 4789"));
-        paths.states.entry(node).or_default().update(Observation { fault: None, ..unanswered(Way::Direct) });
+        let problem = paths.problem().unwrap();
+        assert!(problem.message.contains("to and from 10.0.0.2: let UDP port 4789"));
+        assert_eq!(problem.reason, "ProbesLost");
+        paths.record(node, Some(PathFault::NoKey));
+        assert_eq!(paths.problem().unwrap().reason, ENCRYPTION_UNAVAILABLE);
+        paths.record(node, None);
         assert_eq!(paths.problem(), None);
     }
 }

@@ -13,6 +13,8 @@ use tokio::{
     time::timeout,
 };
 
+use crate::PathFault;
+
 const PORT: u16 = 10271;
 /// The longest line that the other node reads.
 const MAX_LINE_BYTES: u32 = 9000;
@@ -22,47 +24,12 @@ const NO_ENDPOINT: &str = "0.0.0.0:0";
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The way in which the network between two hosts fails pods.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PathFault {
-    NoResponse,
-    LargePacketsLost,
-}
-
-impl PathFault {
-    /// Says what is wrong with the paths to the nodes at these addresses.
-    pub fn describe(self, nodes: &[Ipv4Addr]) -> String {
-        let nodes = nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-        match self {
-            Self::NoResponse => format!("the network does not carry pods' packets to and from {nodes}"),
-            Self::LargePacketsLost => format!("the network loses pods' large packets to or from {nodes}"),
-        }
-    }
-
-    /// The administrator's next step.
-    pub fn advice(self) -> &'static str {
-        match self {
-            Self::NoResponse => {
-                "let UDP port 4789 through between the hosts, and the pods' addresses through each host's own firewall"
-            }
-            Self::LargePacketsLost => {
-                "lower the MTU of the hosts' interfaces to that of the network between them"
-            }
-        }
-    }
-}
-
-/// Sends a full-sized packet from a local address to the first address of another node's pod range, and waits for one in
+/// Sends a full-sized packet from a local address to an address of another node that no pod has, and waits for one in
 /// return.
 pub async fn probe(from: Ipv4Addr, to: Ipv4Addr) -> Result<(), PathFault> {
     let Some(stream) = connect(from, to).await? else { return Ok(()) };
     // A node that is too busy closes the connection, which says nothing against the network.
     timeout(EXCHANGE_TIMEOUT, exchange(stream)).await.map(drop).map_err(|_| PathFault::LargePacketsLost)
-}
-
-/// Whether small packets pass in both directions.
-pub async fn responds(from: Ipv4Addr, to: Ipv4Addr) -> bool {
-    connect(from, to).await.is_ok()
 }
 
 /// `None` if the other host has refused the connection.

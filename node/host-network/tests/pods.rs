@@ -9,7 +9,8 @@ use std::{
 };
 
 use naru_host_network::{
-    ClusterTables, HostNetwork, Namespace, NodeRange, TableChange, TableWatch, deny_link_local, ipv6, nft,
+    ClusterTables, HostNetwork, Namespace, NodeRange, Peers, PublishedKey, TableChange, TableWatch,
+    deny_link_local, ipv6, nft,
 };
 use naru_model::loopback::Block;
 use nix::{
@@ -198,6 +199,8 @@ fn pods_of_hosts_behind_a_router_reach_each_other() {
         let node = |address: [u8; 4], pods: &str| NodeRange {
             address: address.into(),
             pods: pods.parse().expect("a range"),
+            key: PublishedKey::Missing,
+            requires_encryption: false,
         };
         let all = [node([192, 168, 7, 1], "10.245.0.0/18"), node([192, 168, 7, 2], "10.245.64.0/18")];
         let paths = ["one", "two"].map(|name| dir.path().join(name));
@@ -208,8 +211,9 @@ fn pods_of_hosts_behind_a_router_reach_each_other() {
             router.add_pod(&id, &host, own.address).await.expect("connected");
             on_node(&host, async move |network| {
                 network.claim("10.244.0.0/14".parse().expect("a range")).await.expect("claimed");
-                network.connect_nodes(own, &all).await.expect("connected");
-                network.connect_nodes(own, &all).await.expect("they are already");
+                let peers = Peers::new(own, None, &all).expect("a cluster");
+                assert!(network.connect_nodes(&peers).await.expect("connected"));
+                assert!(!network.connect_nodes(&peers).await.expect("they are already"));
             });
         }
         let [first, second] = [&paths[0], &paths[1]].map(|path| Namespace::open(path).expect("open"));
@@ -228,7 +232,8 @@ fn pods_of_hosts_behind_a_router_reach_each_other() {
         let bind = || first.within(|| TcpListener::bind((pod, 0))).expect("entered");
         assert!(bind().is_err());
         on_node(&first, async move |network| {
-            network.connect_nodes(all[0], &all[..1]).await.expect("connected");
+            let peers = Peers::new(all[0], None, &all[..1]).expect("a cluster");
+            network.connect_nodes(&peers).await.expect("connected");
         });
         bind().expect("the address is local");
         for path in &paths {

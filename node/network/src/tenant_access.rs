@@ -31,8 +31,9 @@ impl TenantAccess {
     /// `nodes` are the addresses of all nodes. `is_served` tells whether this process listens at an address.
     pub(super) fn new(table: &Table, nodes: Option<&AddressSet>, is_served: impl Fn(Listen) -> bool) -> Self {
         let settings = &table.settings;
-        let own: BTreeSet<_> =
+        let mut own: BTreeSet<_> =
             settings.node_addresses.iter().chain(&settings.optional_addresses).copied().collect();
+        own.extend(table.services().flat_map(|service| parsed::<IpAddr>(&service.host_addresses)));
         let (mut open, gateways) = (endpoints(table, API), gateway_ports(table));
         let mut hosts: BTreeSet<_> = nodes.into_iter().flat_map(AddressSet::addresses).collect();
         hosts.extend(&own);
@@ -68,7 +69,7 @@ struct GatewayPort {
     node_port: u16,
     /// Whether `port` is served on the addresses of all hosts.
     is_published: bool,
-    /// The addresses of its load balancer, such as floating ones.
+    /// The addresses of its load balancer, such as floating ones, and the further ones of this host.
     addresses: Vec<IpAddr>,
 }
 
@@ -81,7 +82,8 @@ fn gateway_ports(table: &Table) -> Vec<GatewayPort> {
             let (port, node_port) = (port.port as u16, port.node_port as u16);
             let mut own = table.settings.node_addresses.iter().map(|node| at(*node, node_port, protocol));
             if own.any(|own| table.frontend(own).is_some_and(|frontend| frontend.has_endpoint(own.address))) {
-                let addresses = parsed(&service.load_balancer_ips).collect();
+                let addresses =
+                    parsed(&service.load_balancer_ips).chain(parsed(&service.host_addresses)).collect();
                 found.push(GatewayPort {
                     protocol,
                     port,

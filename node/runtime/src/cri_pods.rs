@@ -86,7 +86,7 @@ impl RuntimeService for CriPods {
         };
         let paths = match path_problem {
             None => condition(PODS_REACHABLE, true, "", ""),
-            Some(message) => condition(PODS_REACHABLE, false, "ProbesLost", &message),
+            Some(problem) => condition(PODS_REACHABLE, false, problem.reason, &problem.message),
         };
         let failures =
             || serde_json::to_string(&self.pods.network.supervisor().failures()).unwrap_or_default();

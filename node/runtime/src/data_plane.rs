@@ -11,7 +11,7 @@ use std::{
 use futures::{Stream, StreamExt};
 use k8s_cri::v1::PodSandboxMetadata;
 use naru_gateway::Gateways;
-use naru_host_network::NodeRange;
+use naru_host_network::{NodeRange, Peers, PrivateKey, PublicKey, PublishedKey};
 use naru_oci_fallback::{Image, PendingFile, PullError};
 use naru_protocol::dataplane::{
     self as wire, ConnectNodesRequest, ConnectNodesResponse, ImportImageRequest, ImportImageResponse,
@@ -127,12 +127,14 @@ impl DataPlane for DataPlaneService {
         if self.pods.plugins().is_some() {
             return Ok(Response::new(ConnectNodesResponse {})); // CNI plugins also route to other hosts.
         }
-        let ConnectNodesRequest { own, nodes } = request.into_inner();
+        let ConnectNodesRequest { own, nodes, private_key } = request.into_inner();
+        let nodes: Vec<_> = nodes.iter().filter_map(node_range).collect();
         let own = own.as_ref().and_then(node_range);
         let own = own.ok_or_else(|| Status::invalid_argument("the node has no range of pod addresses"))?;
-        let nodes: Vec<_> = nodes.iter().filter_map(node_range).collect();
         self.pods.network.set_node_ranges(nodes.iter().map(|node| node.pods).collect());
-        host.connect_nodes(own, nodes).await.map_err(|error| Status::unavailable(error.to_string()))?;
+        if let Some(peers) = Peers::new(own, PrivateKey::from_base64(&private_key), &nodes) {
+            host.connect_nodes(peers).await.map_err(|error| Status::unavailable(error.to_string()))?;
+        }
         Ok(Response::new(ConnectNodesResponse {}))
     }
 
@@ -329,7 +331,13 @@ impl DataPlaneService {
 }
 
 fn node_range(node: &wire::NodeRange) -> Option<NodeRange> {
-    Some(NodeRange { address: node.address.parse().ok()?, pods: node.pod_cidr.parse().ok()? })
+    let key = match node.public_key.as_deref().map(PublicKey::from_base64) {
+        None => PublishedKey::Unsupported,
+        Some(None) => PublishedKey::Missing,
+        Some(Some(key)) => PublishedKey::Present(key),
+    };
+    let (address, pods) = (node.address.parse().ok()?, node.pod_cidr.parse().ok()?);
+    Some(NodeRange { address, pods, key, requires_encryption: node.requires_encryption })
 }
 
 fn write(pending: &mut PendingFile, chunk: &[u8]) -> Result<(), Status> {

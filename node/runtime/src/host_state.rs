@@ -14,13 +14,14 @@ use std::{
 };
 
 use naru_host_network::{
-    ClusterTables, Firewall, HostNetwork, NetworkError, NodeRange, Paths, TableDeletions,
+    ClusterTables, Firewall, HostNetwork, NetworkError, NodeRange, PathProblem, Paths, Peers, TableDeletions,
+    Way,
 };
 use naru_model::loopback::Block;
 use naru_tasks::BackoffSchedule;
 use tokio::{
-    sync::Mutex,
-    time::{Instant, sleep},
+    sync::{Mutex, Notify},
+    time::{Instant, sleep, timeout},
 };
 
 use crate::{pods::Pods, sandbox::Sandbox, warnings::Warnings};
@@ -42,21 +43,29 @@ const RESTORED: &str = "Another program changed or deleted the node's nftables r
 pub struct HostState {
     /// The node's address among those of the cluster.
     address: Ipv4Addr,
-    /// This node and all nodes, as the agent last sent them. Locked while their routes are written.
-    nodes: Mutex<Option<(NodeRange, Vec<NodeRange>)>>,
+    /// The nodes, as the agent last sent them. Locked while their routes are written.
+    peers: Mutex<Option<Peers>>,
+    /// Notified when routes are new. They begin with the tunnel, which a firewall may block.
+    rerouted: Notify,
     /// The firewall that blocks pods, and when that was last reported.
     firewall: Mutex<Option<(Firewall, Instant)>>,
     /// See [`Paths::problem`].
-    path_problem: Mutex<Option<String>>,
+    path_problem: Mutex<Option<PathProblem>>,
 }
 
 impl HostState {
     pub fn new(address: Ipv4Addr) -> Self {
-        Self { address, nodes: Mutex::default(), firewall: Mutex::default(), path_problem: Mutex::default() }
+        Self {
+            address,
+            peers: Mutex::default(),
+            rerouted: Notify::new(),
+            firewall: Mutex::default(),
+            path_problem: Mutex::default(),
+        }
     }
 
     /// Says which nodes' pods cannot be reached, if any.
-    pub async fn path_problem(&self) -> Option<String> {
+    pub async fn path_problem(&self) -> Option<PathProblem> {
         self.path_problem.lock().await.clone()
     }
 
@@ -69,10 +78,16 @@ impl HostState {
     }
 
     /// See [`HostNetwork::connect_nodes`].
-    pub async fn connect_nodes(&self, own: NodeRange, nodes: Vec<NodeRange>) -> Result<(), NetworkError> {
-        let mut known = self.nodes.lock().await;
-        let (own, nodes) = known.insert((own, nodes));
-        HostNetwork::open(self.address).await?.connect_nodes(*own, nodes).await
+    pub async fn connect_nodes(&self, peers: Peers) -> Result<(), NetworkError> {
+        let mut known = self.peers.lock().await;
+        self.write_routes(known.insert(peers)).await
+    }
+
+    async fn write_routes(&self, peers: &Peers) -> Result<(), NetworkError> {
+        if HostNetwork::open(self.address).await?.connect_nodes(peers).await? {
+            self.rerouted.notify_one();
+        }
+        Ok(())
     }
 
     /// Repairs the host's state until the future is dropped.
@@ -88,7 +103,9 @@ impl HostState {
     async fn keep_paths(&self) -> Infallible {
         let mut paths = Paths::default();
         loop {
-            sleep(PROBE_INTERVAL).await;
+            if timeout(PROBE_INTERVAL, self.rerouted.notified()).await.is_ok() {
+                paths.recheck_all();
+            }
             if let Err(error) = self.check_paths(&mut paths).await {
                 tracing::warn!(%error, "cannot choose the way to other nodes' pods");
             }
@@ -98,17 +115,17 @@ impl HostState {
 
     async fn check_paths(&self, paths: &mut Paths) -> Result<(), NetworkError> {
         // A copy, because the agent's updates must not wait for probes.
-        let Some((own, nodes)) = self.nodes.lock().await.clone() else { return Ok(()) };
-        let changes = paths.probe(own, &nodes).await?;
+        let Some(peers) = self.peers.lock().await.clone() else { return Ok(()) };
+        let changes = paths.probe(&peers).await?;
         if changes.is_empty() {
             return Ok(());
         }
-        for (node, way) in &changes {
-            tracing::warn!(node = %node.address, ?way, "pods' packets to another node are lost, and now take another way");
+        for (node, _) in changes.iter().filter(|(_, way)| *way == Way::Tunnel) {
+            tracing::warn!(node = %node.address, "the direct route to another node loses pods' packets, which now take the tunnel");
         }
-        let known = self.nodes.lock().await;
-        let Some((own, nodes)) = &*known else { return Ok(()) };
-        HostNetwork::open(self.address).await?.reroute_nodes(*own, nodes, &changes).await
+        let known = self.peers.lock().await;
+        let Some(peers) = &*known else { return Ok(()) };
+        HostNetwork::open(self.address).await?.reroute_nodes(peers, &changes).await.map(drop)
     }
 
     /// Restores the routes to other nodes' pods, which the kernel deletes with their interface, soon after that is up again.
@@ -116,15 +133,15 @@ impl HostState {
         let mut last = Vec::new();
         loop {
             sleep(ROUTE_CHECK_INTERVAL).await;
-            let Some((own, nodes)) = &*self.nodes.lock().await else { continue };
-            let is_unrouted = |node: &NodeRange| !has_route(node.pods.network()) && has_route(node.address);
-            let unrouted: Vec<_> = nodes.iter().copied().filter(is_unrouted).collect();
+            let Some(peers) = &*self.peers.lock().await else { continue };
+            // The first and the last address of a range may have routes of their own.
+            let is_unrouted = |node: &NodeRange| {
+                !node.pods.hosts().next().is_some_and(has_route) && has_route(node.address)
+            };
+            let unrouted: Vec<_> = peers.nodes().filter(is_unrouted).collect();
             // A repair that has not helped is left to the agent, which sends the nodes periodically and reports errors.
-            if !unrouted.is_empty()
-                && unrouted != last
-                && let Ok(network) = HostNetwork::open(self.address).await
-            {
-                let _ = network.connect_nodes(*own, nodes).await;
+            if !unrouted.is_empty() && unrouted != last {
+                let _ = self.write_routes(peers).await;
             }
             last = unrouted;
         }
@@ -242,10 +259,10 @@ impl HostState {
         let cluster = Block::of(self.address).filter(|block| block.is_on_host() && pods.plugins().is_none());
         let Some(cluster) = cluster else { return Ok(check.were_changed) };
         let network = HostNetwork::open(self.address).await?;
-        if let Some((own, nodes)) = &*self.nodes.lock().await
-            && !HostNetwork::is_tunnel_guarded(cluster, &check.tables)
+        if let Some(peers) = &*self.peers.lock().await
+            && !HostNetwork::is_tunnel_guarded(peers, &check.tables)
         {
-            network.connect_nodes(*own, nodes).await?;
+            self.write_routes(peers).await?;
         }
         let mut were_changed = check.were_changed;
         if let Some(tables) = tables {

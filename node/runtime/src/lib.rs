@@ -304,7 +304,9 @@ async fn open(
     let network = Network::with(engine.supervisor().clone(), || Descriptors::now().are_short());
     let path = settings.data_dir.join("pod-addresses");
     network.record_addresses(&path).map_err(|source| RuntimeError::Io { path, source })?;
-    network.reserve_ports(settings.reserved_ports.iter().copied());
+    // WireGuard's interface may be made at any time, and could not have its port if a pod had that.
+    let tunnel_port = settings.host_address.map(|_| naru_host_network::WIREGUARD_PORT);
+    network.reserve_ports(settings.reserved_ports.iter().copied().chain(tunnel_port));
     if let Some(agent_dir) = &settings.agent_dir {
         network.inherit_listeners(keeper_socket(agent_dir)).await;
     }

@@ -33,6 +33,7 @@ use crate::{
     cluster::{ApiServers, ClusterError, ClusterResult, KubeClient},
     node::NodeContext,
     pod::resources::Allocatable,
+    pod_encryption::{PODS_UNREACHABLE, PodEncryption, has_pods_condition},
     runtime_upgrade,
     settings::AgentSettings,
     status::EventKind,
@@ -56,8 +57,6 @@ const LEASE_TIMEOUT: Duration = Duration::from_secs(10);
 const RUNTIME_RESTART_TIME: Duration = Duration::from_secs(10);
 /// The condition of a node whose routes, Services or NetworkPolicies are older than those of the API. It causes no taint.
 const TABLES_STALE: &str = "NetworkTablesStale";
-/// The condition of a node whose probes of other nodes' pods are lost. It causes no taint, since the fault may be the other node's.
-const PODS_UNREACHABLE: &str = "RemotePodsUnreachable";
 const MAX_IMAGES: usize = 50;
 /// How long Lease renewals may fail before the agent switches API servers. The node is considered unreachable after 50
 /// seconds.
@@ -73,6 +72,9 @@ pub struct NodeStatus {
     addresses: Vec<String>,
     labels: BTreeMap<String, String>,
     annotations: BTreeMap<String, String>,
+    encryption: Option<PodEncryption>,
+    /// The patch that the Node needs for `encryption`.
+    encryption_patch: Option<Value>,
     pod_cidr: Option<String>,
     capacity: HostCapacity,
     allocatable: HostCapacity,
@@ -113,6 +115,8 @@ impl NodeStatus {
             addresses: settings.node_addresses.clone(),
             labels: settings.labels.clone(),
             annotations: settings.annotations.clone(),
+            encryption: settings.pod_encryption.clone(),
+            encryption_patch: None,
             pod_cidr: settings.pod_cidr.clone(),
             capacity,
             allocatable: capacity.allocatable(settings),
@@ -263,6 +267,7 @@ impl NodeStatus {
             (reported.addresses, reported.daemon_endpoints) = (stored.addresses, stored.daemon_endpoints);
         }
         self.extended = extended_resources(node);
+        self.encryption_patch = self.encryption.as_ref().and_then(|encryption| encryption.patch_for(node));
         let Some(cidr) = node.spec.as_ref().and_then(|spec| spec.pod_cidr.clone()) else { return };
         if self.configured_cidr.as_deref() == Some(&cidr) {
             return;
@@ -283,6 +288,16 @@ impl NodeStatus {
             self.on_node(&node).await;
         }
         let status = self.status().await;
+        // Before the status, whose condition would make other nodes wait for the key.
+        if has_pods_condition(status.conditions.as_deref())
+            && let Some(patch) = &self.encryption_patch
+        {
+            if let Err(error) = self.client.patch::<Node>(None, &self.name, &Patch::Merge(patch)).await {
+                tracing::warn!(%error, node = self.name, "the node's WireGuard key could not be published");
+                return REPORT_RETRY;
+            }
+            self.encryption_patch = None;
+        }
         let is_ready = is_ready(&status);
         self.unready_since = (!is_ready).then(|| self.unready_since.unwrap_or_else(Instant::now));
         let may_be_restarting =
@@ -406,18 +421,19 @@ impl NodeStatus {
                 "routes, Services and NetworkPolicies are up to date",
             ),
         });
-        let lost = runtime_conditions
-            .iter()
-            .find(|condition| condition.r#type == PODS_REACHABLE && !condition.status);
-        conditions.push(match lost {
-            Some(lost) => self.condition(PODS_UNREACHABLE, true, &lost.reason, &lost.message),
-            None => self.condition(
-                PODS_UNREACHABLE,
-                false,
-                "NoProbesLost",
-                "no probes of other nodes are being lost",
-            ),
-        });
+        let reachable = runtime_conditions.iter().find(|condition| condition.r#type == PODS_REACHABLE);
+        conditions.extend(reachable.map(|reachable| {
+            if reachable.status {
+                self.condition(
+                    PODS_UNREACHABLE,
+                    false,
+                    "NoProbesLost",
+                    "no probes of other nodes are being lost",
+                )
+            } else {
+                self.condition(PODS_UNREACHABLE, true, &reachable.reason, &reachable.message)
+            }
+        }));
         conditions.push(match ready {
             Ok(()) => self.condition("Ready", true, "KubeletReady", "kubelet is posting ready status"),
             Err(reason) => self.condition("Ready", false, "KubeletNotReady", &reason),

@@ -39,7 +39,7 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use super::{
     NetworkState,
     draining::{DrainRequest, PendingDrains, PodKey},
-    entrance_ipv6::EntranceIpv6,
+    entrance_addresses::EntranceAddresses,
     environment::key_of,
     node_feed::AgentAddresses,
     policies::{Policies, RuledPods, Scope},
@@ -56,13 +56,10 @@ use crate::{
 
 const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 const RECONNECT_AFTER: Duration = Duration::from_millis(200);
-/// The time between checks of the host's IPv6 addresses.
+/// The time between checks of the host's addresses.
 const ADDRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The maximum number of queued updates. While the queue is full, no watch events are read.
 const MAX_QUEUED_UPDATES: usize = 256;
-
-/// The gateways that are also served on the host's IPv6 addresses.
-const ENTRANCE: PublishedGateways = PublishedGateways { default_gateway: true, ingresses: true };
 
 /// Namespace and name.
 type Key = (String, String);
@@ -74,7 +71,7 @@ pub struct DataPlaneFeed {
     /// The first message of every stream, with the node and cluster settings for the data plane.
     reset: wire::Reset,
     published: PublishedGateways,
-    ipv6: EntranceIpv6,
+    host_addresses: EntranceAddresses,
     services: Listed<Key, Arc<Service>>,
     agents: watch::Receiver<AgentAddresses>,
     /// The EndpointSlices that belong to a Service.
@@ -118,7 +115,7 @@ impl DataPlaneFeed {
             client,
             drain_requests: network.draining.requests(),
             pending_drains: PendingDrains::default(),
-            ipv6: EntranceIpv6::new(&reset),
+            host_addresses: EntranceAddresses::new(&reset),
             context,
             network,
             reset,
@@ -142,7 +139,7 @@ impl DataPlaneFeed {
         let mut responses: BoxStream<'static, RuntimeResult<wire::UpdateResponse>> =
             futures::stream::pending().boxed();
         // A first stream without the addresses would close the sockets that the runtime has there.
-        self.ipv6.refresh().await;
+        self.host_addresses.refresh().await;
         let mut address_check = tokio::time::interval(ADDRESS_INTERVAL);
         address_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut connect_at = Some(Instant::now());
@@ -159,7 +156,7 @@ impl DataPlaneFeed {
                 },
                 Some(event) = dns_config.next() => self.on_dns_config(event).await,
                 Ok(()) = self.agents.changed() => self.resend_external_services().await,
-                _ = address_check.tick() => self.update_ipv6_addresses().await,
+                _ = address_check.tick() => self.update_host_addresses().await,
                 updates = self.policies.changed() => self.update_policies(updates).await,
                 Some(request) = self.drain_requests.recv() => {
                     let pod = self.pending_drains.add(request);
@@ -217,8 +214,11 @@ impl DataPlaneFeed {
             || self.slices.objects().get(&api_slice()).is_some_and(is_in)
     }
 
+    /// Whether the Service is served on localhost and the optional addresses. Among other hosts, Ingresses have the node's
+    /// address instead, as all load balancers do.
     fn is_published(&self, service: &Service) -> bool {
-        is_among(service, self.published)
+        let ingresses = self.published.ingresses && !self.reset.optional_addresses.is_empty();
+        is_among(service, PublishedGateways { ingresses, ..self.published })
     }
 
     /// Converts a Service, without the external addresses at which one of its ports is reserved.
@@ -227,7 +227,7 @@ impl DataPlaneFeed {
         let own = self.agents.borrow().as_ref().and_then(|nodes| nodes.for_balancers.clone());
         let own = own.filter(|_| is_on_all_nodes(service));
         let is_kept_from_nodes = is_tenant_on_entrance_port(service);
-        let is_entrance = is_among(service, ENTRANCE);
+        let is_entrance = is_among(service, self.published);
         let mut service =
             wire::Service { is_published: self.is_published(service), ..service_to_wire(service) };
         let addresses = &mut service.load_balancer_ips;
@@ -258,17 +258,17 @@ impl DataPlaneFeed {
         let is_on_host_ipv4 = service.is_published && !self.reset.optional_addresses.is_empty()
             || own.is_some_and(|own| service.load_balancer_ips.contains(&own));
         if is_entrance && is_on_host_ipv4 {
-            service.host_ipv6_addresses = self.ipv6.addresses();
+            service.host_addresses = self.host_addresses.addresses();
         }
         service
     }
 
-    /// Sends the entrance's Services again if the host's IPv6 addresses have changed.
-    async fn update_ipv6_addresses(&mut self) {
-        if !self.ipv6.refresh().await {
+    /// Sends the entrance's Services again if the host's addresses have changed.
+    async fn update_host_addresses(&mut self) {
+        if !self.host_addresses.refresh().await {
             return;
         }
-        let entrances = self.services.objects().values().filter(|service| is_among(service, ENTRANCE));
+        let entrances = self.services.objects().values().filter(|service| is_among(service, self.published));
         let updates = entrances.map(|service| Update::UpsertService(self.to_wire(service))).collect();
         self.send_and_sync(updates).await;
     }
@@ -563,7 +563,7 @@ fn service_to_wire(service: &Service) -> wire::Service {
         is_published: false,
         canary,
         canary_percent,
-        host_ipv6_addresses: Vec::new(),
+        host_addresses: Vec::new(),
     }
 }
 

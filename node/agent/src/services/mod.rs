@@ -6,7 +6,7 @@
 mod acme_certificates; // The certificates that the cluster has ordered.
 mod data_plane_feed; // Sends Services and EndpointSlices to the runtime.
 mod draining; // Waits until no Service routes to a pod any more.
-mod entrance_ipv6; // The host's IPv6 addresses for gateways.
+mod entrance_addresses; // The host's further addresses for gateways.
 mod environment; // `NAME_SERVICE_HOST` and the other variables.
 mod gateway_feed; // Sends routes and certificates to the runtime.
 mod network_state;
@@ -22,7 +22,7 @@ pub use data_plane_feed::{DataPlaneFeed, reset_of};
 pub use environment::join_host_port;
 pub use gateway_feed::GatewayFeed;
 pub use network_state::NetworkState;
-pub use node_feed::NodeFeed;
+pub use node_feed::{NodeFeed, agent_address};
 #[cfg(test)]
 pub use policies::RuledPods;
 pub use single_objects::usable_event;

@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     cluster::{KubeClient, Listed},
     node::NodeContext,
+    pod_encryption::{self, PodEncryption},
 };
 
 const REPEAT_AFTER: Duration = Duration::from_secs(10);
@@ -41,6 +42,7 @@ pub struct NodeFeed {
     context: Arc<NodeContext>,
     /// The address at which other hosts reach this node.
     address: String,
+    encryption: Option<PodEncryption>,
     /// The nodes that already have a pod range, by name.
     nodes: Listed<String, NodeRange>,
     /// The address of each node's agent, by node name.
@@ -56,11 +58,13 @@ impl NodeFeed {
     pub fn new(
         context: Arc<NodeContext>,
         address: String,
+        encryption: Option<PodEncryption>,
         agent_addresses: watch::Sender<AgentAddresses>,
     ) -> Self {
         Self {
             context,
             address,
+            encryption,
             nodes: Listed::default(),
             agents: Listed::default(),
             agent_addresses,
@@ -111,15 +115,21 @@ impl NodeFeed {
         }
     }
 
-    /// Sends all nodes' addresses and pod CIDRs to the runtime. Does nothing until the node list is complete, because
+    /// Sends all nodes' addresses, pod CIDRs and keys to the runtime. Does nothing until the node list is complete, because
     /// the runtime drops nodes that are not included.
     async fn connect(&mut self) {
         let own = self.nodes.objects().get(&self.context.node_name);
         let Some(own) = own.filter(|_| self.nodes.is_complete()) else { return };
-        let own = NodeRange { address: self.address.clone(), pod_cidr: own.pod_cidr.clone() };
+        let encryption = self.encryption.as_ref();
+        let requires_encryption = encryption.is_some_and(|encryption| encryption.is_required);
+        let own = NodeRange { address: self.address.clone(), requires_encryption, ..own.clone() };
+        let private_key = encryption.map(|encryption| encryption.private_key.to_base64()).unwrap_or_default();
         let nodes = self.nodes.objects().values().cloned().collect();
-        let connected =
-            self.context.runtime.connect_nodes(ConnectNodesRequest { own: Some(own), nodes }).await;
+        let connected = self
+            .context
+            .runtime
+            .connect_nodes(ConnectNodesRequest { own: Some(own), nodes, private_key })
+            .await;
         let error = connected.err().map(|error| error.message);
         if let Some(error) = error.as_ref().filter(|_| error != self.error) {
             tracing::warn!(error, "the network between hosts is incomplete");
@@ -129,22 +139,32 @@ impl NodeFeed {
 }
 
 /// The address to which the API server sends the node's `logs` and `exec` requests.
-fn agent_address(node: Node) -> Option<SocketAddr> {
+pub fn agent_address(node: Node) -> Option<SocketAddr> {
     let status = node.status?;
     let address = status.addresses?.into_iter().find(|address| address.type_ == "InternalIP")?.address;
     let port = status.daemon_endpoints?.kubelet_endpoint?.port;
     Some(SocketAddr::new(address.parse().ok()?, port.try_into().ok()?))
 }
 
-/// The node's name, and its address and pod CIDR. `None` while it lacks a pod CIDR or an IPv4 address.
+/// The node's name, and what the runtime needs to know about it. `None` while it lacks a pod CIDR or an IPv4 address.
 pub(super) fn node_range(node: Node) -> (String, Option<NodeRange>) {
+    let (public_key, requires_encryption) =
+        (pod_encryption::public_key(&node), pod_encryption::is_required(&node));
     let name = node.metadata.name.unwrap_or_default();
     let addresses = node.status.and_then(|status| status.addresses).unwrap_or_default();
     let mut internal =
         addresses.into_iter().filter(|entry| entry.type_ == "InternalIP").map(|entry| entry.address);
     let address = internal.find(|address| address.parse::<Ipv4Addr>().is_ok());
     let pod_cidr = node.spec.and_then(|spec| spec.pod_cidr);
-    (name, address.zip(pod_cidr).map(|(address, pod_cidr)| NodeRange { address, pod_cidr }))
+    (
+        name,
+        address.zip(pod_cidr).map(|(address, pod_cidr)| NodeRange {
+            address,
+            pod_cidr,
+            public_key,
+            requires_encryption,
+        }),
+    )
 }
 
 #[cfg(test)]
@@ -165,7 +185,8 @@ mod tests {
             { "type": "InternalIP", "address": "10.0.0.3" },
         ]);
         let pod_cidr = "10.5.64.0/18".to_owned();
-        let expected = NodeRange { address: "10.0.0.3".to_owned(), pod_cidr: pod_cidr.clone() };
+        let expected =
+            NodeRange { address: "10.0.0.3".to_owned(), pod_cidr: pod_cidr.clone(), ..NodeRange::default() };
         assert_eq!(
             range(json!({ "podCIDR": pod_cidr }), addresses.clone()),
             ("amber".to_owned(), Some(expected))

@@ -61,16 +61,22 @@ async fn read_padded(stream: &mut TcpStream) -> io::Result<String> {
     Ok(line)
 }
 
-/// Serves probes until the future is dropped.
-pub(super) async fn run(network: Network, address: SocketAddr) {
-    let (listener, slots) = (listen(address).await, connection_slots());
+/// Serves probes for the node with this pod range, until the future is dropped. Those of direct routes come to the range's
+/// last address, and would test only small packets if the kernel refused them.
+pub(super) async fn run(network: Network, range: Ipv4Net) {
+    let (last, slots) = ((range.broadcast(), PORT).into(), connection_slots());
+    tokio::join!(serve(&network, address(range), &slots), serve(&network, last, &slots));
+}
+
+async fn serve(network: &Network, address: SocketAddr, slots: &Pool) {
+    let listener = listen(address).await;
     let mut probes = JoinSet::new();
     loop {
         let Ok((stream, client)) = listener.accept().await else {
             sleep(ACCEPT_BACKOFF).await;
             continue;
         };
-        let Some(slot) = take_slot(&network, &slots, client) else { continue };
+        let Some(slot) = take_slot(network, slots, client) else { continue };
         if !network.is_short_of_descriptors() {
             let network = network.clone();
             while probes.try_join_next().is_some() {}

@@ -24,7 +24,7 @@ pub(super) enum Witness {
 
 #[derive(Default)]
 pub(super) struct PodRanges {
-    /// This node's range, and the server at its first address.
+    /// This node's range, and the server for its probes.
     own: Option<(Ipv4Net, AbortOnDropHandle<()>)>,
     /// The ranges of all nodes, in order. The agent sends them only if the cluster has other hosts.
     all: Vec<Ipv4Net>,
@@ -55,7 +55,7 @@ impl Network {
         let Some(range) = self.pods().cidr() else { return };
         let own = &mut self.shared.checks.ranges.write().own;
         if own.as_ref().is_none_or(|(served, _)| *served != range) {
-            let task = tokio::spawn(server::run(self.clone(), server::address(range)));
+            let task = tokio::spawn(server::run(self.clone(), range));
             *own = Some((range, AbortOnDropHandle::new(task)));
         }
     }

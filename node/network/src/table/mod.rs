@@ -237,7 +237,7 @@ impl Table {
             let key = match change {
                 Change::Service(service) => {
                     let key = key_of(&service);
-                    self.set_published(&key, service.is_published || !service.host_ipv6_addresses.is_empty());
+                    self.set_published(&key, service.is_published || !service.host_addresses.is_empty());
                     let entry = self.services.entry(key.clone()).or_default();
                     entry.traffic.set_name(format!("{}/{}", key.namespace, key.name));
                     entry.service = Some(service);

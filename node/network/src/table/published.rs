@@ -13,12 +13,12 @@ use super::{Entry, FrontendKey, LOCALHOST, Listen, Protocol, Settings, Table, pa
 
 /// The addresses on which the Service's ports are published.
 pub(super) fn addresses(service: &Service, settings: &Settings) -> Vec<IpAddr> {
-    let ipv6 = parsed::<IpAddr>(&service.host_ipv6_addresses);
+    let further = parsed::<IpAddr>(&service.host_addresses);
     if !service.is_published {
-        return ipv6.collect();
+        return further.collect();
     }
     let host_addresses = settings.optional_addresses.iter().copied().filter(|address| *address != LOCALHOST);
-    host_addresses.chain([LOCALHOST, Ipv6Addr::LOCALHOST.into()]).chain(ipv6).collect()
+    host_addresses.chain([LOCALHOST, Ipv6Addr::LOCALHOST.into()]).chain(further).collect()
 }
 
 impl Table {

@@ -138,7 +138,7 @@ fn a_port_is_served_on_the_host_s_ipv6_addresses_as_far_as_on_its_ipv4_address()
     let front = |sources: &[&str]| {
         service("front", "10.4.0.9", |service| {
             service.load_balancer_ips = vec!["10.0.0.1".to_owned()];
-            service.host_ipv6_addresses = vec!["2001:db8::1".to_owned()];
+            service.host_addresses = vec!["2001:db8::1".to_owned()];
             service.load_balancer_source_ranges = sources.iter().map(ToString::to_string).collect();
         })
     };

@@ -41,7 +41,7 @@ use request::{request, user_of};
 use source::CredentialSource;
 
 /// The file in the node's data directory with the addresses of the API servers.
-const SERVERS_FILE: &str = "api-servers";
+pub const SERVERS_FILE: &str = "api-servers";
 /// Timeout for a whole renewal.
 const RENEWAL_DEADLINE: Duration = Duration::from_mins(2);
 /// Interval between checks of the kubeconfig, and of the certificate's validity.

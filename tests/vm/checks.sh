@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs at each boot of the server of run.sh, beside the .deb, kubectl and a Linux image.
-# usage: checks.sh all|package
+# usage: checks.sh all|package|hosts
 export PATH=/test:$PATH KUBECONFIG=/var/lib/naru/kubeconfig
 
 check() { # name, seconds, command: the command must succeed within that time.
@@ -191,15 +191,24 @@ second_boot() {
 finish() {
   upgrade_package
   remove_package
-  echo 'all checks have run'
+}
+
+several_hosts() {
+  # shellcheck source=/dev/null
+  . ./hosts.sh
+  check 'the package installs for two hosts' 0 dpkg --install naru.deb && two_hosts
 }
 
 if [ "$1" = package ]; then
   install_package && finish
+elif [ "$1" = hosts ]; then
+  several_hosts
 elif [ -e /var/lib/naru ]; then
   second_boot
   finish
+  several_hosts
 elif first_boot; then
   exec systemctl reboot
 fi
+echo 'all checks have run'
 systemctl poweroff

@@ -2,7 +2,7 @@
 # Installs Naru's .deb on an emulated Debian server with systemd, udev, cgroup v2 and firewalls, and runs checks.sh there.
 # The server has no connection to anything. Needs root on Debian for x86-64, but no KVM.
 # Its clock counts instructions, so a slow or busy host causes no timeouts in it.
-# usage: run.sh NARU HELLO.WASM TOOLS; with VM_CHECKS=package, one short boot tries only the package
+# usage: run.sh NARU HELLO.WASM TOOLS; with VM_CHECKS=package, one short boot tries only the package, and with hosts only WireGuard
 set -euo pipefail
 naru=${1:?naru binary} hello=${2:?the sample hello.wasm} tools=${3:?the directory with kubectl}
 here=$(cd "$(dirname "$0")" && pwd -P)
@@ -17,7 +17,7 @@ fi
 "$here/../../tools/setup.sh" vm
 
 packages=systemd-sysv,systemd-resolved,udev,dbus,kmod,linux-image-cloud-amd64,apparmor,iproute2,procps,curl
-packages+=,runc,nftables,iptables,conntrack,ufw,firewalld
+packages+=,runc,nftables,iptables,conntrack,ufw,firewalld,tcpdump
 root=$tools/vm-$VERSION_CODENAME
 if [ "$(cat "$root/.packages" 2>/dev/null)" != "$packages" ]; then
   echo "vm-test: installing Debian $VERSION_CODENAME, which takes some minutes"
@@ -31,7 +31,7 @@ work=$(mktemp -d)
 trap 'rm -rf "$work" "$root/test"' EXIT
 rm -rf "$root/test"
 mv "$(FORMATS=deb COMPRESS=no "$here/../../packaging/dist.sh" "$hello" "$root/test" "$naru")" "$root/test/naru.deb"
-cp -L "$here/checks.sh" "$here"/*.yaml "$tools/kubectl" "$root/test"
+cp -L "$here"/{checks,hosts}.sh "$here"/*.yaml "$tools/kubectl" "$root/test"
 "$here/../../samples/build-linux.sh" "$root/test" busybox >/dev/null
 
 echo vm >"$root/etc/hostname"

@@ -7,6 +7,7 @@ mod certificates;
 mod chat;
 mod commands;
 mod cut_off;
+mod encryption;
 mod floating_address;
 mod from_outside;
 mod logins;

@@ -12,6 +12,17 @@ metadata: {name: web}
 spec: {defaultBackend: {service: {name: web, port: {number: 80}}}}
 ";
 
+/// The default Gateway exists only once a route names it.
+const DEFAULT_ROUTE: &str = "\
+apiVersion: gateway.networking.k8s.io/v1
+kind: HTTPRoute
+metadata: {name: web}
+spec:
+  parentRefs: [{name: default, namespace: kube-system}]
+  hostnames: [web.example.com]
+  rules: [{backendRefs: [{name: web, port: 80}]}]
+";
+
 pub async fn check(client: &Host, one: &Host, other: &Host) {
     let kubectl = client.kubectl();
     for (host, address) in [(client, "2001:db8::1/64"), (one, "2001:db8::2/64")] {
@@ -21,6 +32,7 @@ pub async fn check(client: &Host, one: &Host, other: &Host) {
     ingress_responds_at(client, &[one, other]).await;
     check_taken_ports(client, one, other).await;
     responds(client, "[2001:db8::2]:80").await;
+    check_public_interface(client, one).await;
     kubectl.run(&["cordon", &other.name]).ok();
     ingress_responds_at(client, &[one]).await;
     // Once the cordoned node serves a later Service, it has seen its address leave the status.
@@ -54,6 +66,21 @@ pub async fn check(client: &Host, one: &Host, other: &Host) {
 /// Waits until the Ingress has the addresses of exactly these nodes, and each of them responds.
 pub async fn ingress_responds_at(client: &Host, nodes: &[&Host]) {
     responds_at(client, "ingress/web", 80, nodes).await;
+}
+
+/// The usual rented server has joined by a private address, and has its public ones on another interface.
+async fn check_public_interface(client: &Host, node: &Host) {
+    let set_up = "ip link add public type veth peer name provider && ip link set public up && ip link set provider up && \
+                  ip address add 198.51.100.2/24 dev public && ip address add 2001:db8:1::2/64 dev public nodad";
+    node.run("sh", &["-c", set_up]).ok();
+    client.run("ip", &["route", "add", "198.51.100.2", "via", &node.address.to_string()]).ok();
+    client.run("ip", &["route", "add", "2001:db8:1::2", "via", "2001:db8::2"]).ok();
+    responds(client, "198.51.100.2:80").await;
+    responds(client, "[2001:db8:1::2]:80").await;
+    client.kubectl().apply(DEFAULT_ROUTE);
+    eventually("the default Gateway serves", async || client.get("198.51.100.2:8800")).await;
+    responds(client, &format!("{}:81", node.address)).await;
+    client.get("198.51.100.2:81").expect_err("other load balancers stay on the node's address");
 }
 
 async fn check_taken_ports(client: &Host, one: &Host, other: &Host) {

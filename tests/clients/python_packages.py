@@ -88,7 +88,7 @@ class PackagesTest(unittest.TestCase):
         if not is_wasm:
             arguments = [INTERPRETERS / "servers/install.py", build, f"{FUTURE}.0", "aarch64"]
         variables = {name: value for name, value in os.environ.items() if not name.startswith("PIP_")}
-        variables |= {"PIP_CONFIG_FILE": os.devnull, "PIP_INDEX_URL": (self.dir / "empty").as_uri()}
+        variables |= {"PIP_CONFIG_FILE": os.devnull, "PIP_INDEX_URL": (self.dir / "empty").as_uri(), "PIP_RETRIES": "1"}
         variables |= {"PIP_FIND_LINKS": f"{self.index} {WHEELS}", "PYTHONPATH": str(INTERPRETERS / "python/host")}
         command = [sys.executable, "-B", *arguments, CACHE.name, *others.split()]
         outcome = subprocess.run(command, cwd=self.project, env=variables, stderr=subprocess.PIPE, text=True)
@@ -149,6 +149,11 @@ class PackagesTest(unittest.TestCase):
         self.assertEqual(self.install(others="3.12 3.11 3.10")[1], "3.11")
         self.assertIn("name another Python in `build.base`", self.install()[1])
         self.assertIn("NeedsLinuxError: pip cannot install", self.install(is_wasm=True)[1])
+
+    def test_an_unreachable_index_changes_neither_the_kind_nor_the_python(self) -> None:
+        write(self.project / "requirements.txt", "--index-url http://127.0.0.1:1/simple\nabsent")
+        for is_wasm in (False, True):
+            self.assertIn("pip cannot reach its index", self.install(is_wasm, others="3.12")[1])
 
     def test_an_index_without_naru_s_server_does_not_change_the_python(self) -> None:
         write(self.project / "requirements.txt", "pricing")

@@ -28,6 +28,8 @@ GLIBC_MINOR = 36
 
 # The messages in which pip names a package that it cannot build or find.
 FAILED_PACKAGE = r"(?:Failed to build '|Failed building wheel for |No matching distribution found for |╰─> )([\w.-]+)(?:['\n<>=!~\[;])"
+# pip logs this before its last attempt at a connection, and then goes on as if that index were empty.
+LAST_RETRY = "Retrying (Retry(total=0,"
 
 
 class BuildError(Exception):
@@ -78,6 +80,9 @@ class Target(NamedTuple):
                 break
             shutil.rmtree(directory, ignore_errors=True)
             directory.mkdir()
+        if outcome.returncode and LAST_RETRY in outcome.stderr:
+            sys.stderr.write(outcome.stderr)
+            raise BuildError("pip cannot reach its index: check the network, and the index and proxy that `pip config list` shows")
         if outcome.returncode:
             raise InstallError(subject(sorted(set(re.findall(FAILED_PACKAGE, outcome.stderr)))), outcome.stderr)
         sys.stderr.write(outcome.stderr)

@@ -7,9 +7,24 @@ use regex::Regex;
 use super::code::Code;
 use crate::{
     origin::Place,
-    tree::{Tree, has_extension},
+    tree::{Tree, has_extension, read_json},
 };
 
+const PACKAGE_FILE: &str = "package.json";
+/// The packages of npm that are a database in files, whose names the code need not show.
+const NODE_DATABASES: [&str; 11] = [
+    "@seald-io/nedb",
+    "classic-level",
+    "diskdb",
+    "json-server",
+    "level",
+    "lowdb",
+    "nedb",
+    "nedb-promises",
+    "node-json-db",
+    "node-persist",
+    "simple-json-db",
+];
 /// Texts by which code writes a file. Quotes are double.
 const WRITES: [&str; 15] = [
     "writeFile",
@@ -39,7 +54,7 @@ const EXTENSIONS: [&str; 5] = ["csv", "db", "pickle", "pkl", "txt"];
 /// The words in the names of text files that need not last.
 const LOG_WORDS: [&str; 6] = ["debug", "error", "errors", "log", "logs", "temp"];
 
-/// A file of data whose name stands in a source file that writes files.
+/// A file of data that a package keeps, or whose name stands in a source file that writes files.
 pub struct DataFile {
     pub place: Place,
     name: String,
@@ -47,6 +62,19 @@ pub struct DataFile {
 
 impl DataFile {
     pub fn find(tree: &Tree, code: &Code) -> Option<Self> {
+        Self::of_package(tree).or_else(|| Self::in_source(tree, code))
+    }
+
+    fn of_package(tree: &Tree) -> Option<Self> {
+        let package = read_json(&tree.path(PACKAGE_FILE)).ok()?;
+        let database = NODE_DATABASES.into_iter().find(|name| package["dependencies"].get(name).is_some())?;
+        Some(Self {
+            place: Place::of_text(tree, PACKAGE_FILE, &[&format!("\"{database}\":")]),
+            name: format!("the files of {database}"),
+        })
+    }
+
+    fn in_source(tree: &Tree, code: &Code) -> Option<Self> {
         let mut sources = code.files().filter(|(file, _)| !has_word(file, &TOOL_WORDS));
         let (file, path) = sources.find_map(|(file, text)| {
             let mut paths = written_paths(text);
@@ -140,6 +168,8 @@ mod tests {
             ("app.js", "fs.appendFile(`${__dirname}/notes.txt`, text)", Some("notes.txt")),
             ("app.js", "fs.readFileSync('./db.json')", None),
             ("app.js", "fs.writeFile('/tmp/a.json', require('./package.json'))", None),
+            ("package.json", r#"{"dependencies": {"lowdb": "1"}}"#, Some("the files of lowdb")),
+            ("package.json", r#"{"devDependencies": {"json-server": "1"}}"#, None),
             ("main.go", "bolt.Open(\"links.db\", 0600, nil)", Some("links.db")),
         ] {
             let dir = tempfile::tempdir().unwrap();

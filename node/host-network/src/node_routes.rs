@@ -83,7 +83,8 @@ pub fn next_hop_v6(node: Ipv4Addr) -> Ipv6Addr {
     Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, high, low)
 }
 
-fn single(address: Ipv4Addr) -> IpNet {
+/// The range of one address.
+pub fn single(address: Ipv4Addr) -> IpNet {
     IpAddr::V4(address).into()
 }
 

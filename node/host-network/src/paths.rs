@@ -20,7 +20,7 @@ use crate::{
     NetworkError, NodeRange, PathFault, Peers,
     hosts::tunnel_name,
     netlink::{HostRoute, Netlink},
-    node_routes::{Way, chosen_way, interface_to},
+    node_routes::{Way, chosen_way, interface_to, single},
     peers::{Protection, is_public},
     probe::probe,
     wireguard,
@@ -174,7 +174,8 @@ pub async fn probe_routed_nodes() -> Result<Vec<RoutedNode>, NetworkError> {
     let netlink = Netlink::open()?;
     let own: BTreeSet<_> = netlink.addresses().await?.into_iter().collect();
     let mut probes = Vec::new();
-    for route in netlink.host_routes().await? {
+    let routes = netlink.host_routes().await?;
+    for &route in &routes {
         let (IpNet::V4(pods), Some(hop)) = (route.range, route.hop) else { continue };
         let (IpAddr::V4(address), Some(cluster)) = (hop.gateway, Block::of(pods.network())) else { continue };
         // The tunnel has the first address of this node's range.
@@ -186,6 +187,10 @@ pub async fn probe_routed_nodes() -> Result<Vec<RoutedNode>, NetworkError> {
         });
         // A route to a single address only serves probes.
         let Some(from) = from.filter(|_| pods.prefix_len() < 32) else { continue };
+        // While the direct route is in doubt, only the last address takes the way of pods' packets.
+        let is_in_doubt = interface_to(single(pods.network()), &routes).is_some();
+        let (from, to) =
+            if is_in_doubt { (Ipv4Addr::UNSPECIFIED, pods.broadcast()) } else { (from, pods.network()) };
         let is_encrypted =
             wireguard::find(&netlink, cluster).await?.is_some_and(|found| found.index == hop.interface);
         let tunnel = netlink.find(&tunnel_name(cluster)).await?.and_then(|found| found.tunnel);
@@ -193,7 +198,7 @@ pub async fn probe_routed_nodes() -> Result<Vec<RoutedNode>, NetworkError> {
         probes.push(async move {
             let explain =
                 |fault| if is_encrypted { in_wireguard(fault, hop.interface, route.range) } else { fault };
-            let fault = probe(from, pods.network()).await.err().map(explain);
+            let fault = probe(from, to).await.err().map(explain);
             RoutedNode { address, fault, is_encrypted, is_public }
         });
     }

@@ -25,6 +25,8 @@ use crate::{
 
 /// The user and group that own the files and run the server. Tenants' containers must not be root.
 const USER: u64 = 1000;
+/// It is not in /tmp, where nodes do not look for files that would be lost.
+const HOME: &str = "/home/server";
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The entries of a layer, by their absolute paths in the image. Their parents need not be listed.
@@ -73,15 +75,16 @@ impl ServerParts {
         let missing = paths.filter(|path| entry(path).is_none() && path.parent().is_some_and(is_dir));
         let empty = |path: &Path| if is_log(path) { LayerEntry::Script("") } else { LayerEntry::Directory };
         let layer = missing.map(|path| (path.clone(), empty(&path))).collect();
-        self.layers.push(layer);
+        // A rollback looks for private files in the last layers.
+        self.layers.insert(0, layer);
         Self { is_read_only: true, ..self }
     }
 
     /// Packs the image without the files `private`. Blocks.
     pub(super) fn pack(&self, base: &BaseImage, private: &[PathBuf]) -> anyhow::Result<SplitArchive> {
         let private: Vec<_> = private.iter().filter_map(|path| path.canonicalize().ok()).collect();
-        let mut layers = Vec::new();
-        for entries in self.layers.iter().filter(|entries| !entries.is_empty()) {
+        let (mut layers, home) = (Vec::new(), LayerEntries::from([(HOME.into(), LayerEntry::Directory)]));
+        for entries in [&home].into_iter().chain(&self.layers).filter(|entries| !entries.is_empty()) {
             layers.push(PackedLayer::pack(base.temporary_file()?, |to| {
                 write_layer(entries, &private, self.is_read_only, to)
             })?);
@@ -103,7 +106,7 @@ impl ServerParts {
         for (name, value) in &self.env {
             env.insert(name, value);
         }
-        env.extend([("PATH", path.as_str()), ("HOME", "/tmp")]);
+        env.extend([("PATH", path.as_str()), ("HOME", HOME)]);
         let env: Vec<_> = env.iter().map(|(name, value)| format!("{name}={value}")).collect();
         let port = format!("{}/tcp", self.port);
         let settings = [

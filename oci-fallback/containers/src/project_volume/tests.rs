@@ -87,6 +87,27 @@ fn a_file_that_both_have_changed_stays_until_it_is_deleted() {
 }
 
 #[test]
+fn data_stays_the_program_s_after_an_image_had_a_copy_of_it() {
+    for last in ["orders=seed main.js=1", "main.js=1"] {
+        let volume = Volume::with_image("orders=seed main.js=1");
+        volume.write("orders=rows users=rows");
+        assert_eq!(volume.start("orders=rows users=rows main.js=2"), "");
+        assert_eq!(volume.start(last), "");
+        assert_eq!(volume.files(), "main.js=1 orders=rows users=rows");
+    }
+}
+
+#[test]
+fn changed_code_stops_a_version_that_changes_it_too_and_is_named_if_that_drops_it() {
+    let volume = Volume::with_image("lib.js=1 main.js=1");
+    volume.write("lib.js=own");
+    let error = volume.try_start("lib.js=2 main.js=2").unwrap_err().to_string();
+    assert!(error.contains("both changed lib.js"), "{error}");
+    assert_eq!(volume.files(), "lib.js=own main.js=1");
+    assert_eq!(volume.start("lib/index.js=2 main.js=2"), "lib.js");
+}
+
+#[test]
 fn a_database_is_never_paired_with_another_s_journal() {
     for (first, written, second, expected) in [
         ("a.db=1", "a.db-wal=rows", "a.db=2", "a.db=1 a.db-wal=rows"),

@@ -26,6 +26,8 @@ use crate::{
 const DRAFTS: &str = ".naru-drafts";
 /// SQLite applies these files to the database beside them, so a database and its journals are only replaced together.
 const JOURNALS: [&str; 2] = ["-wal", "-journal"];
+/// The extensions of files that a server runs.
+const CODE: [&str; 6] = ["cjs", "js", "jsx", "mjs", "py", "ts"];
 
 struct Update<'a> {
     shipped: &'a ShippedFiles,
@@ -33,20 +35,21 @@ struct Update<'a> {
     /// The user and the group of new files.
     owner: (u32, u32),
     record: Record,
+    /// Without a record, files that are equal to the image's count as the image's.
+    has_record: bool,
     /// The bytes of the volume that may still be read. The record and the sizes of files are up to the program.
     read_budget: u64,
 }
 
 /// Returns the relative paths that keep the program's content, although the image has new content for them.
+///
+/// # Errors
+/// Before any change, if one of them is code: the new version would seem to run, and would not.
 pub(super) fn run(shipped: &ShippedFiles, volume: &Path, owner: (u32, u32)) -> io::Result<Vec<PathBuf>> {
     let read = || {
-        io::Result::Ok(Update {
-            shipped,
-            volume,
-            owner,
-            record: Record::read(volume)?,
-            read_budget: 2 * MAX_BYTES,
-        })
+        let record = Record::read(volume)?;
+        let has_record = record != Record::default();
+        io::Result::Ok(Update { shipped, volume, owner, record, has_record, read_budget: 2 * MAX_BYTES })
     };
     if read()?.outdated()?.is_empty() {
         return Ok(Vec::new());
@@ -65,9 +68,22 @@ pub(super) fn run(shipped: &ShippedFiles, volume: &Path, owner: (u32, u32)) -> i
         }
     }
     for path in kept {
-        if *update.wanted(&path) == Content::Absent {
-            update.record.set(&path, BTreeSet::new());
-        } else {
+        let wanted = update.wanted(&path).clone();
+        if wanted == Content::Absent {
+            // Old code can take precedence over new, as `lib.js` does over `lib/index.js`.
+            if is_code(&path, &wanted) && update.find(&path, &BTreeSet::new())? != Some(Content::Absent) {
+                conflicts.push(path);
+            } else {
+                update.record.set(&path, BTreeSet::new());
+            }
+        } else if update.find(&path, &[wanted.clone()].into())?.as_ref() != Some(&wanted) {
+            if is_code(&path, &wanted) {
+                return Err(io::Error::other(format!(
+                    "the application and this version have both changed {}: if that is data, list it in .naruignore; \
+                     otherwise delete it with `naru task -- rm`, and deploy again",
+                    path.display()
+                )));
+            }
             conflicts.push(path);
         }
     }
@@ -106,7 +122,11 @@ impl Update<'_> {
         });
         for path in journals.iter().map(PathBuf::as_path).chain([base]) {
             let mut harmless = self.record.contents(path);
-            harmless.extend([Content::Absent, self.wanted(path).clone()]);
+            harmless.insert(Content::Absent);
+            // An image may have a copy of the program's data. That stays the program's, or the next image would replace it.
+            if !self.has_record || *self.wanted(path) == Content::Directory {
+                harmless.insert(self.wanted(path).clone());
+            }
             let is_outdated = outdated.iter().any(|own| own == path);
             let is_harmless = match self.find(path, &harmless)? {
                 Some(Content::Directory | Content::File { size: 0, .. }) if !is_outdated => true,
@@ -243,6 +263,12 @@ impl Update<'_> {
 fn database_of(path: &Path) -> PathBuf {
     let base = path.to_str().and_then(|text| JOURNALS.iter().find_map(|suffix| text.strip_suffix(suffix)));
     base.filter(|base| !base.is_empty() && !base.ends_with('/')).map_or(path, Path::new).to_owned()
+}
+
+fn is_code(path: &Path, content: &Content) -> bool {
+    let extension = path.extension().and_then(|extension| extension.to_str());
+    extension.is_some_and(|extension| CODE.contains(&extension))
+        || (extension.is_none() && matches!(content, Content::File { executable: true, .. }))
 }
 
 fn parent(path: &Path) -> &Path {

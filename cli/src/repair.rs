@@ -7,6 +7,8 @@ use crate::{args::RepairArgs, output};
 
 /// The number of lines in each list of findings. The store's report has them all.
 const SHOWN_LINES: usize = 40;
+/// The number of lost objects from which a restore is safer than writing them again.
+const MANY_OBJECTS: u64 = 10;
 
 pub async fn run(args: RepairArgs) -> anyhow::Result<()> {
     let repaired = repair_stores(args.data_dir).await?;
@@ -22,7 +24,11 @@ pub async fn run(args: RepairArgs) -> anyhow::Result<()> {
 fn next_step(repaired: &[Repaired]) -> &'static str {
     let has_unnamed_loss =
         |store: &Repaired| store.losses.iter().any(|loss| matches!(loss, Loss::State | Loss::UnnamedRows(_)));
-    if repaired.iter().any(|store| store.store == StoreKind::Objects && has_unnamed_loss(store)) {
+    let has_lost_many = |store: &Repaired| {
+        store.losses.iter().any(|loss| matches!(loss, Loss::Rows { lost: MANY_OBJECTS.., .. }))
+    };
+    let mut of_objects = repaired.iter().filter(|store| store.store == StoreKind::Objects);
+    if of_objects.any(|store| has_unnamed_loss(store) || has_lost_many(store)) {
         "whole applications may be missing: check the disk, and restore the cluster from a snapshot instead of starting it, \
          since controllers delete what belongs to a lost object. Keep the damaged files until then"
     } else if repaired.iter().any(has_unnamed_loss) {
@@ -62,6 +68,8 @@ mod tests {
                 vec![Loss::State],
                 "restore the cluster from a snapshot instead of starting it",
             ),
+            (StoreKind::Objects, vec![Loss::Rows { lost: 90, total: 400 }], "restore the cluster"),
+            (StoreKind::Objects, vec![Loss::Rows { lost: 1, total: 400 }], "start the server again"),
             (StoreKind::Data, vec![Loss::LogEnd, Loss::State], "may have lost all their data"),
             (StoreKind::Data, vec![Loss::UnnamedRows(3)], "may have lost all their data"),
             (StoreKind::KeyValue, vec![Loss::LogEnd], "until you have restored what is lost"),

@@ -62,7 +62,7 @@ impl StatusReport {
             .partition(|problem| problem.id.namespace.is_some());
         problems.retain(|problem| name.is_none() || problem.id.application.as_deref() == name);
         let uncounted: Vec<_> = (silent_nodes.iter())
-            .map(|node| format!("the node {node} does not respond, so its pods and requests are not counted"))
+            .map(|node| format!("the node {node} does not respond, so its pods and requests are not counted; `naru doctor` on a server checks its ports"))
             .collect();
         let mut warnings = Vec::from_iter((!has_leader).then(|| NO_LEADER.to_owned()));
         warnings.extend(of_cluster.iter().map(Problem::to_string).chain(ledger.delivery_problem()));

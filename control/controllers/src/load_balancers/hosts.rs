@@ -244,7 +244,7 @@ fn claim(service: &Service, hosts: &[&Host], api_ports: &[i32], owners: &mut Own
             ("TCP", _) if hosts.iter().any(|node| node.agent_port == Some(port)) => {
                 return Err(rejection("a node agent"));
             }
-            ("UDP", 4789) => return Err(rejection("the tunnel between them")),
+            ("UDP", 4789 | 10272) => return Err(rejection("the tunnel between them")),
             _ if NODE_PORTS.contains(&port) => return Err(rejection("the range of node ports")),
             _ => {}
         }

@@ -57,7 +57,9 @@ pub enum Loss {
         "the index of {0} pages is unreadable; their rows are saved, but further damage among them could go unnoticed"
     )]
     Index(usize),
-    #[error("{subject} has lost {lost} of its {total} rows")]
+    #[error(
+        "{subject} has lost {lost} of its {total} rows in the store, so its data may be incomplete or outdated, and deleted data may be back"
+    )]
     SpaceRows { subject: Subject, lost: u64, total: u64 },
     #[error("{0} may lack writes")]
     Writes(Subject),

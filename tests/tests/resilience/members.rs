@@ -179,9 +179,15 @@ async fn a_leader_exits_when_a_copy_of_it_has_taken_its_place() {
             break;
         }
         assert!(attempt < 10, "the copy does not get the lead");
+        // A leader hands over to the member with most of its log, and among equals never to the one with the lowest id.
+        let third = 3 - leader;
+        hosts[third].stop("server").await;
+        write_succeeds(&hosts[leader], &format!("before-{attempt}")).await;
         hosts[leader].stop("server").await;
-        hosts[leader].start_again("server");
-        hosts[leader].server_is_ready().await;
+        for index in [leader, third] {
+            hosts[index].start_again("server");
+            hosts[index].server_is_ready().await;
+        }
     }
 
     original.plug_in();

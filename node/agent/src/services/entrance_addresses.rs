@@ -112,7 +112,7 @@ mod tests {
             address(4, "2001:db8:4::2", |message| message.attributes.push(local)),
             address(3, "10.0.0.9", |message| message.header.flags = AddressHeaderFlags::Secondary),
             address(5, "10.5.0.0", |message| {
-                message.attributes.push(AddressAttribute::Label("wg-10-4".into()))
+                message.attributes.push(AddressAttribute::Label("wg-10-4".into()));
             }),
         ];
         for (node, is_single_host, expected) in [

@@ -65,7 +65,7 @@ fn a_release_has_a_volume_with_the_project_to_itself() {
     for (image, code, expected) in [("v2", 1, "v1"), ("v3", 0, "v3")] {
         fixture.apply(spec(image));
         fixture.run_checking(|fixture| {
-            assert!(fixture.running_jobs().is_empty() || fixture.serving().is_empty())
+            assert!(fixture.running_jobs().is_empty() || fixture.serving().is_empty());
         });
         assert!(
             fixture.serving().is_empty() && fixture.ready().starts_with("Progressing"),

@@ -194,7 +194,7 @@ impl Pages {
                 Root::Empty => (),
                 Root::At(link) => match &*self.page(link, table.key_width) {
                     Page::Leaf(rows) => {
-                        rows.iter().try_for_each(|(key, value)| visit(Item::Row(key, value)))?
+                        rows.iter().try_for_each(|(key, value)| visit(Item::Row(key, value)))?;
                     }
                     Page::Branch { keys, children } => {
                         let child = |(index, link): (usize, &Link)| {

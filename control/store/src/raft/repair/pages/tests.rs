@@ -31,11 +31,11 @@ fn write_file(path: &Path, has_names: bool) -> Rows {
             match (has_names, is_deletion) {
                 (true, true) => drop(transaction.open_table(NAMES).unwrap().remove(&*key(number)).unwrap()),
                 (true, false) => {
-                    drop(transaction.open_table(NAMES).unwrap().insert(&*key(number), &*value).unwrap())
+                    drop(transaction.open_table(NAMES).unwrap().insert(&*key(number), &*value).unwrap());
                 }
                 (false, true) => drop(transaction.open_table(NUMBERS).unwrap().remove(number).unwrap()),
                 (false, false) => {
-                    drop(transaction.open_table(NUMBERS).unwrap().insert(number, &*value).unwrap())
+                    drop(transaction.open_table(NUMBERS).unwrap().insert(number, &*value).unwrap());
                 }
             }
             if is_deletion {

@@ -1,4 +1,4 @@
-//! What a Node says about the encryption of its pods' traffic: its WireGuard key, and whether it has `--wireguard`.
+//! The encryption settings on a Node: its WireGuard key, and whether it has `--wireguard`.
 //!
 //! Other nodes stop accepting cleartext from a node when they see its key. So the agent publishes that only once its runtime
 //! can use it, which during an upgrade may be hours after the agent's own start.

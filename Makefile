@@ -23,7 +23,8 @@ UNIT_BINARIES := --lib --bins
 # The set-up downloads nextest unless the host has it.
 RUNNER = $(shell command -v $(NARU_TOOLS)/cargo-nextest || echo cargo) nextest
 NEXTEST = NARU_BIN=$(abspath $(NARU)) NARU_SAMPLES=$(SAMPLES) $(RUNNER) run $(DEV) $(BINARIES) --profile $(NEXTEST_PROFILE) $(NEXTEST_FLAGS)
-# The default filter chooses the first tier. The second is all the rest, apart from the tests that only `make soak` runs.
+# The default filter chooses the first tier. The second is all the rest, apart from long tests and those that only `make soak` runs.
+NOT_LONG = $(foreach name,$(shell grep '^[a-z]' .config/long-tests.txt),& not test(=$(name)))
 BOTH_TIERS := NEXTEST_FLAGS=--ignore-default-filter
 GATE_TESTS := not test(/_in_soak/) & ($(TESTS))
 
@@ -96,14 +97,14 @@ dist-test: setup-dist-test ## installs, runs and removes the packages in dist/
 test: ## the unit tests, and about thirty end-to-end stories; needs no root
 	@tools/gate.sh BINARIES='$(UNIT_BINARIES) --test stories' TESTS='$(GATE_TESTS)' $(TEST_STEPS)
 
-test-system: ## lint, dependency checks and all other tests; installs the servers and clients that they use
-	@NEXTEST_PROFILE=system tools/gate.sh $(BOTH_TIERS) TESTS='not default() & $(GATE_TESTS)' $(SYSTEM_STEPS)
+test-system: ## lint, dependency checks and the other tests, except long ones; installs the servers and clients that they use
+	@NEXTEST_PROFILE=system tools/gate.sh $(BOTH_TIERS) TESTS='not default() & $(GATE_TESTS) $(NOT_LONG)' $(SYSTEM_STEPS)
 
 unit: ## unit tests of both tiers; installs nothing; choose some with TESTS='test(NAME)'
 	@$(RUNNER) --version >/dev/null 2>&1 || { echo 'cargo-nextest is missing: `make setup-nextest` downloads it' >&2; exit 1; }
 	@NEXTEST_PROFILE=system tools/gate.sh $(BOTH_TIERS) BINARIES='$(UNIT_BINARIES)' TESTS='not package(naru-tests) & $(GATE_TESTS)' nextest
 
-e2e: ## integration and end-to-end tests of both tiers; choose some with TESTS='test(NAME)'
+e2e: ## all integration and end-to-end tests, also the long ones; choose some with TESTS='test(NAME)'
 	@NEXTEST_PROFILE=system tools/gate.sh $(BOTH_TIERS) TESTS='(kind(test) | package(naru-tests)) & $(GATE_TESTS)' setup-system $(E2E_STEPS)
 
 previous-build: setup
@@ -179,6 +180,7 @@ clean: ## removes what was built
 # The tests of each part of `make soak`. `api` and `long` take all that the others leave, so that no new test is missed.
 LONG := test(/_in_soak/)
 FAULTS := test(applications_with_default_settings_stay_up)
+OBJECTS := test(/^torture::objects::/)
 SOAK_applications := binary(=applications) & not $(LONG)
 SOAK_workloads := binary(=workloads) & not $(LONG)
 SOAK_linux := binary(=linux) & not $(LONG)
@@ -186,11 +188,11 @@ SOAK_resilience := binary(=resilience) & not $(LONG) & not $(FAULTS)
 SOAK_api := not binary(/^(applications|workloads|linux|resilience)$$/) & not $(LONG)
 SOAK_upgrade := test(/^upgrade::/) & $(LONG)
 SOAK_churn := test(/^churn::/) & $(LONG)
-SOAK_long := $(LONG) & not test(/^(upgrade|churn)::/)
+SOAK_long := $(LONG) & not test(/^(upgrade|churn)::/) & not $(OBJECTS)
 SOAK_TESTS := $(addprefix soak-,api applications workloads linux resilience long upgrade churn)
 
 # These only start other programs, and need no optimisation.
-DEV_BENCHES := $(addprefix bench-,startup projects keyvalue data distance)
+DEV_BENCHES := $(addprefix bench-,startup projects engines keyvalue data distance)
 # These are clients or peers themselves. The last four measure a crate in their own process, and only print their tables.
 OPTIMISED_BENCHES := $(addprefix bench-,deployment applications api http gateway wake workers linux members \
   raft_log scheduler fairness admission)
@@ -199,8 +201,8 @@ BENCH_ENV = NARU_BIN=$(OPTIMISED_NARU) NARU_SAMPLES=$(SAMPLES)
 # Always the same packages: with others, cargo would choose other features and build most crates again. None needs Wasmtime.
 CARGO_BENCH := cargo bench --locked --profile release -p naru-tests -p naru-store -p naru-scheduler -p naru-apiserver
 
-TORTURE_PARTS := torture-applications torture-members
-SOAK_PARTS := $(SOAK_TESTS) soak-simulation torture-applications soak-schemathesis soak-vm-test soak-fresh-host
+TORTURE_PARTS := torture-applications torture-objects torture-members
+SOAK_PARTS := $(SOAK_TESTS) soak-simulation torture-applications torture-objects soak-schemathesis soak-vm-test soak-fresh-host
 BENCH_PARTS := bench-quick $(DEV_BENCHES) $(OPTIMISED_BENCHES) $(SIZE_BENCHES)
 .PHONY: $(SOAK_PARTS) $(TORTURE_PARTS) $(BENCH_PARTS)
 
@@ -212,7 +214,7 @@ RUN_PARTS := $(if $(SHORTENED),AGAIN=1 tools/parts.sh build/parts/shortened,tool
 soak: $(BUILD_OPTIMISED) ## the end-to-end tests at their full lengths, simulate, vm-test and fresh-host; resumes, and takes PARTS= and NARU=
 	@$(RUN_PARTS) $(OPTIMISED_NARU) $(SOAK_PARTS)
 
-torture: $(BUILD_OPTIMISED) ## applications under each fault; clients of three members for an hour or NARU_TORTURE_SECONDS; likewise
+torture: $(BUILD_OPTIMISED) ## applications and Durable Objects under each fault; clients of three members for an hour or NARU_TORTURE_SECONDS; likewise
 	@$(RUN_PARTS) $(OPTIMISED_NARU) $(TORTURE_PARTS)
 
 bench: $(BUILD_OPTIMISED) ## all benchmarks beside their peers, which rewrite the tables in docs/; likewise
@@ -228,7 +230,7 @@ release-check: $(if $(wildcard $(TARBALL)),,dist) ## dist-test, soak, torture an
 	@build/release/naru version --json
 	@CI=true $(RUN_PARTS) $(CURDIR)/build/release/naru dist-test $(SOAK_PARTS) torture-members $(BENCH_PARTS)
 
-$(SOAK_TESTS) torture-applications: export NEXTEST_PROFILE := soak
+$(SOAK_TESTS) torture-applications torture-objects: export NEXTEST_PROFILE := soak
 $(SOAK_TESTS) torture-applications: export NARU_SOAK := 1
 $(SOAK_TESTS) $(TORTURE_PARTS): NEXTEST_FLAGS := --ignore-default-filter $(if $(CHOSEN_TESTS),--no-tests=pass)
 torture-members: export NEXTEST_PROFILE := torture
@@ -242,9 +244,12 @@ $(SOAK_TESTS): soak-%: setup-system tools clients samples guests
 torture-applications: setup-system tools samples guests
 	$(NEXTEST) --no-capture -E '$(FAULTS) & ($(TESTS))'
 
+torture-objects: setup-system tools
+	$(NEXTEST) --no-capture -E '$(OBJECTS) & ($(TESTS))'
+
 torture-members: setup-system tools samples guests
 	NARU_TORTURE_SECONDS=$(or $(NARU_TORTURE_SECONDS),3600) \
-	  $(NEXTEST) --no-capture -E 'test(/^torture::/) & not $(FAULTS) & ($(TESTS))'
+	  $(NEXTEST) --no-capture -E 'test(/^torture::/) & not $(FAULTS) & not $(OBJECTS) & ($(TESTS))'
 
 soak-schemathesis: setup-system
 	@tools/schemathesis.sh $(NARU) $(NARU_TOOLS) 300
@@ -259,7 +264,7 @@ $(DEV_BENCHES): bench-%: setup-bench samples guests tools
 
 # Parts of the harness declare needs, which fails in the first tier's profile.
 $(BENCH_PARTS): export NEXTEST_PROFILE := system
-bench-projects bench-distance: client-packages
+bench-projects bench-engines bench-distance: client-packages
 
 $(OPTIMISED_BENCHES): bench-%: setup-bench samples guests tools
 	$(BENCH_ENV) $(CARGO_BENCH) --bench $*

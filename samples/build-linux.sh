@@ -2,8 +2,8 @@
 # Makes Linux images of programs that this host has, in the format of `docker save`: busybox.tar, nginx.tar, redis.tar and
 # postgres.tar. Missing programs are left out.
 #
-# build-linux.sh DIR [NAME ...]: all of them, or those named. `node` and `python` are made only by name: they stand in for the
-# official base images.
+# build-linux.sh DIR [NAME ...]: all of them, or those named. `node`, `python` and `curl` are made only by name: they stand in
+# for the official base images.
 set -euo pipefail
 out=${1:?directory}
 shift
@@ -97,6 +97,14 @@ if [[ $wanted = *" node "* ]]; then
     [ ! -d "$part" ] || cp -rL --parents "$part" "$work/node"
   done
   pack node "$work/node" '["node"]' "" "NODE_VERSION=$(node --print process.versions.node)"
+fi
+
+if [[ $wanted = *" curl "* ]]; then
+  add_interpreter "$work/curl" "$(command -v curl)" curl
+  # workerd needs this one, too, and does not start without the certificates of CAs.
+  add "$work/curl" "$(dirname "$(ldd "$(command -v curl)" | grep -o '/[^ ]*/libc\.so[^ ]*')")/libm.so.6"
+  cp --parents /etc/ssl/certs/ca-certificates.crt "$work/curl"
+  pack curl "$work/curl" '["sh"]'
 fi
 
 if [[ $wanted = *" python "* ]]; then

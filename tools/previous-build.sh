@@ -18,6 +18,8 @@ echo "building Naru at $revision, which takes about half an hour of CPU time, on
 work=$out-$revision
 mkdir -p "$work"
 git -C "$root" archive "$revision" | tar -x -C "$work"
+# A newer compiler has lints that the release could not know.
+sed -i 's/= "deny"/= "warn"/' "$work/Cargo.toml"
 # The upgrade depends on its formats and protocols, not on its speed: a development build takes a third of the time.
 (cd "$work" && CARGO_TARGET_DIR=$work/target CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false \
   cargo build --locked --no-default-features --workspace --bins --examples)

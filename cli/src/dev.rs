@@ -10,34 +10,78 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::Context as _;
-use naru_project::{Artifact, BuildOptions, Plan, Source, Sources, Watched, service_name};
+use anyhow::{Context as _, ensure};
+use futures::future::select_all;
+use naru_project::{
+    Artifact, BuildOptions, Member, Plan, ProgramArgs, Source, Sources, Watched, service_name,
+};
 use tokio::task::JoinSet;
 
 use crate::{
     args::DevArgs,
     output,
-    session::{ClusterNeeds, Exit, Launch, LogEnd, ProgramPod, Session, Settings, with_session},
+    session::{
+        ClusterNeeds, Exit, Launch, LogEnd, ProgramPod, Session, Settings, with_member_sessions, with_session,
+    },
 };
 
 /// The time for a command to listen. Then the old version is removed all the same, since it may not be a server.
 const LISTEN_DEADLINE: Duration = Duration::from_secs(1);
 
 pub async fn run(args: DevArgs) -> anyhow::Result<ExitCode> {
-    let input = Input::open(&args.dir, args.session.environment.clone())?;
+    let environment = args.session.environment.clone();
+    if let Some(members) = naru_project::open_members(&args.dir, environment.as_deref())? {
+        return run_members(&members, environment, Settings::read(args.session)?).await;
+    }
+    let input = Input::open(&args.dir, environment)?;
     let mut settings = Settings::read(args.session)?;
     let (plan, stem) = (input.source.plan(), args.dir.file_stem().unwrap_or_default());
-    if let Some(plan) = plan {
-        input.source.check_tools().await?;
-        plan.add_local_secrets(&mut settings.program)?;
-    }
     let name = plan.map_or_else(|| service_name(&stem.to_string_lossy()), |plan| plan.name());
-    let has_image = plan.and_then(Plan::image).is_some();
-    let needs = ClusterNeeds { linux: has_image, lasting_cache: false };
-    let mut sources = Sources::default();
-    sources.watch(input.watched(&settings)?).await?;
+    let needs = ClusterNeeds { linux: input.has_image(), lasting_cache: false };
+    let sources = input.begin(&mut settings).await?;
     with_session(&name, &settings, needs, async |session| develop(session, &settings, input, sources).await)
         .await
+}
+
+/// Each member is built and replaced on its own.
+async fn run_members(
+    members: &[Member],
+    environment: Option<String>,
+    shared: Settings,
+) -> anyhow::Result<ExitCode> {
+    let for_all = ProgramArgs { environment: shared.program.environment.clone(), ..ProgramArgs::default() };
+    ensure!(
+        shared.program == for_all
+            && shared.kubeconfig.is_none()
+            && shared.container_port.is_none()
+            && shared.volumes.is_empty()
+            && shared.migrations.is_empty(),
+        "this project has members, for which only --env, --env-file, --environment and --port apply: put other settings into \
+         a member's naru.toml, or run that member's directory"
+    );
+    let (mut named, mut inputs) = (Vec::new(), Vec::new());
+    for Member { name, dir, .. } in members {
+        let local_port = shared.local_port.filter(|port| *port == 0 || named.is_empty());
+        let mut settings = Settings { is_member: true, local_port, ..shared.clone() };
+        let context = || format!("cannot run the member {name}");
+        let input = Input::open(dir, environment.clone()).with_context(context)?;
+        let sources = input.begin(&mut settings).await.with_context(context)?;
+        named.push((name.clone(), settings));
+        inputs.push((input, sources));
+    }
+    let needs =
+        ClusterNeeds { linux: inputs.iter().any(|(input, _)| input.has_image()), lasting_cache: false };
+    with_member_sessions(&named, needs, async |sessions, shutdown| {
+        for (session, member) in sessions.iter().zip(members) {
+            session.open_queues(member.queues()).await?;
+        }
+        let all =
+            sessions.iter().zip(&named).zip(inputs).map(|((session, (_, settings)), (input, sources))| {
+                Box::pin(session.attend(shutdown, develop(session, settings, input, sources)))
+            });
+        select_all(all).await.0
+    })
+    .await
 }
 
 /// A project, or a WebAssembly file that another tool builds.
@@ -63,6 +107,21 @@ impl<'a> Input<'a> {
         Ok(Self { path, environment, manifests: source.read_manifests(), source })
     }
 
+    fn has_image(&self) -> bool {
+        self.source.plan().and_then(Plan::image).is_some()
+    }
+
+    /// Checks the project's tools, adds its local secrets to `settings`, and begins to watch it.
+    async fn begin(&self, settings: &mut Settings) -> anyhow::Result<Sources> {
+        if let Some(plan) = self.source.plan() {
+            self.source.check_tools().await?;
+            plan.add_local_secrets(&mut settings.program)?;
+        }
+        let mut sources = Sources::default();
+        sources.watch(self.watched(settings)?).await?;
+        Ok(sources)
+    }
+
     /// Builds the program with the current manifests, and watches the files that the current settings name.
     async fn build(&mut self, settings: &Settings, sources: &mut Sources) -> anyhow::Result<Artifact> {
         // A project that is opened again searches for its tools again, which takes time.
@@ -70,7 +129,13 @@ impl<'a> Input<'a> {
             *self = Self::open(self.path, self.environment.clone())?;
         }
         sources.watch(self.watched(settings)?).await?;
-        self.source.build(BuildOptions { reuses_result: false, flags: &settings.program, linux: None }).await
+        self.source
+            .build(BuildOptions {
+                mode: naru_project::BuildMode::Full,
+                flags: &settings.program,
+                linux: None,
+            })
+            .await
     }
 
     fn watched(&self, settings: &Settings) -> anyhow::Result<Watched> {
@@ -97,9 +162,9 @@ async fn develop(
                 Err(error) => Err(error),
             };
             if let Err(error) = outcome {
-                eprintln!("naru: {}", output::sentence(&error));
+                eprintln!("naru: {}{}", session.label(), output::sentence(&error));
                 let old = if versions.serving.is_some() { "; the last version keeps running" } else { "" };
-                eprintln!("naru: waiting for a change{old}");
+                eprintln!("naru: {}waiting for a change{old}", session.label());
             }
             versions.until_output_closes().await;
         };
@@ -138,7 +203,7 @@ impl Versions<'_> {
         match outcome {
             Some(Exit { code, .. }) if code != 0 => return Ok(()), // Its log says so.
             Some(_) => {}
-            None => eprintln!("naru: started in {} ms", started.elapsed().as_millis()),
+            None => eprintln!("naru: {}started in {} ms", session.label(), started.elapsed().as_millis()),
         }
         self.take_over(&pod).await
     }

@@ -194,7 +194,7 @@ async fn store_of(client: &kube::Client, application: &ApplicationName) -> anyho
     );
     let stable = stored.status.as_ref().and_then(|status| status.record(status.version?));
     let shared = &stable.map_or(&stored.spec.version, |stable| &stable.version).key_value_stores;
-    let bound = naru_project::recorded(&stored, BOUND_STORES);
+    let bound = stored.recorded(BOUND_STORES);
     let chosen = opened_store(shared.get(DEFAULT_STORE).unwrap_or(name), &bound, !in_redis.is_empty());
     let chosen = chosen.with_context(|| {
         let names: Vec<_> = bound.iter().map(String::as_str).collect();

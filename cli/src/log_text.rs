@@ -25,6 +25,9 @@ pub struct LogText {
     known: Option<Position>,
     /// The approximate size of the printed lines, with their timestamps.
     received_bytes: usize,
+    /// Begins each printed line.
+    label: String,
+    is_within_line: bool,
 }
 
 /// Why one connection to a log has ended.
@@ -60,7 +63,24 @@ impl LogText {
             position: (None, 0),
             known: None,
             received_bytes: 0,
+            label: String::new(),
+            is_within_line: false,
         }
+    }
+
+    pub fn labelled(self, label: &str) -> Self {
+        Self { label: label.into(), ..self }
+    }
+
+    fn add_labels(&mut self, text: Vec<u8>) -> Vec<u8> {
+        if self.label.is_empty() {
+            return text;
+        }
+        let lines = text.split_inclusive(|byte| *byte == b'\n').flat_map(|line| {
+            let is_begun = std::mem::replace(&mut self.is_within_line, !line.ends_with(b"\n"));
+            [if is_begun { &[] } else { self.label.as_bytes() }, line].concat()
+        });
+        lines.collect()
     }
 
     /// Follows the container's log over one connection, and copies its new text to standard output.
@@ -82,6 +102,7 @@ impl LogText {
             }
             let (length, text) = (bytes.len(), self.take(bytes));
             self.received_bytes += if text.is_empty() { 0 } else { length };
+            let text = self.add_labels(text);
             match self.output.print(&text) {
                 Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(StreamEnd::OutputClosed),
                 written => written.context("cannot write to standard output")?,

@@ -14,8 +14,13 @@ use crate::{
 pub async fn run(args: RunArgs) -> anyhow::Result<ExitCode> {
     // Files are checked first: a bad one needs no cluster.
     let source = Source::open_for(&args.source, args.session.environment.as_deref())?;
-    let artifact =
-        source.build(BuildOptions { reuses_result: true, flags: &args.session.program, linux: None }).await?;
+    let artifact = source
+        .build(BuildOptions {
+            mode: naru_project::BuildMode::LastResult,
+            flags: &args.session.program,
+            linux: None,
+        })
+        .await?;
     let settings = Settings::read(args.session)?;
     let needs = ClusterNeeds { linux: artifact.program.serves_http().is_none(), lasting_cache: true };
     with_session(&source.name(&artifact.program), &settings, needs, async |session| {

@@ -28,6 +28,8 @@ pub struct GatewayPort {
     /// In the order of preference.
     candidates: Vec<u16>,
     others: OtherClusters,
+    /// The address on which the port must be free besides localhost.
+    address: Option<IpAddr>,
     chosen: OnceLock<Reservation>,
 }
 
@@ -46,20 +48,21 @@ impl GatewayPort {
     }
 
     /// Reserves the `requested` or the saved port now, before the cluster's own runtime listens on it. Without either,
-    /// the choice waits for the first route, and avoids the ports of stopped clusters.
+    /// the choice waits for the first route, and avoids the ports of stopped clusters. `address` is that of `--gateway-address`.
     pub fn open(
         data_dir: &Path,
         others: OtherClusters,
         block: Block,
         requested: Option<u16>,
+        address: Option<IpAddr>,
     ) -> anyhow::Result<Self> {
         let saved = Self::saved(data_dir);
         let block_ports =
             [0, 10_000, 20_000].map(|offset| PREFERRED_PORT + offset + u16::from(block.number()));
         let candidates = saved.into_iter().chain([PREFERRED_PORT]).chain(block_ports).collect();
-        let port = Self { file: file(data_dir), candidates, others, chosen: OnceLock::new() };
+        let port = Self { file: file(data_dir), candidates, others, address, chosen: OnceLock::new() };
         if let Some(requested) = requested {
-            let reservation = Reservation::new(requested).with_context(|| {
+            let reservation = Reservation::new(requested, address).with_context(|| {
                 format!("choose another --gateway-port, because the port {requested} cannot be used")
             })?;
             port.chosen.get_or_init(|| port.save(reservation));
@@ -77,7 +80,7 @@ impl GatewayPort {
         let has_it = |dir: &Path| Self::saved(dir) == Some(port);
         let may_take = || self.file.path().parent().is_some_and(has_it) || self.others.find(has_it).is_none();
         // Even a moment's reservation of another cluster's port would make that one move.
-        may_take().then(|| Reservation::new(port).ok()).flatten().filter(|_| may_take())
+        may_take().then(|| Reservation::new(port, self.address).ok()).flatten().filter(|_| may_take())
     }
 
     fn save(&self, reservation: Reservation) -> Reservation {
@@ -105,9 +108,10 @@ impl DefaultGatewayPort for GatewayPort {
 }
 
 impl Reservation {
-    fn new(port: u16) -> io::Result<Self> {
+    fn new(port: u16, address: Option<IpAddr>) -> io::Result<Self> {
         let socket = loopback::reserve(&format!("gateway-port-{port}"))?;
         probe_localhost(port)?;
+        address.map(|address| TcpListener::bind((address, port))).transpose()?;
         Ok(Self { port, _socket: Some(socket) })
     }
 }
@@ -130,7 +134,7 @@ mod tests {
         let dir = home.join(name);
         std::fs::create_dir_all(&dir).unwrap();
         let others = OtherClusters::register_in(Some(home.join("list")), &dir);
-        GatewayPort::open(&dir, others, Block::new(7).unwrap(), requested)
+        GatewayPort::open(&dir, others, Block::new(7).unwrap(), requested, None)
     }
 
     #[test]

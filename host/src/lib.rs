@@ -30,6 +30,7 @@ mod snapshot_schedule;
 mod store_repair;
 
 // Joining a cluster.
+mod distribution; // Refuses a cluster that is not Naru.
 mod join; // Checks a cluster before this host joins it.
 mod node_credentials;
 mod tokens;
@@ -44,6 +45,7 @@ mod systemd;
 
 // Addresses and ports.
 mod api_port;
+mod gateway_address; // `--gateway-address`.
 mod gateway_port;
 mod host_addresses;
 mod loopback; // A cluster's block of addresses, and its network mode.

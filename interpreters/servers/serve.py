@@ -10,6 +10,7 @@ sys.path.insert(0, os.getcwd())
 sys.path.append("/packages/server")
 
 import naru_django_hosts
+import naru_django_static
 import uvicorn
 from a2wsgi import WSGIMiddleware
 
@@ -23,12 +24,16 @@ def load(reference):
     return found() if name.endswith("()") else found
 
 
+def names_in(directory: str) -> list:
+    return os.listdir(directory) if os.path.isdir(directory) else []
+
+
 def with_static_files(application, is_asgi):
     """Django leaves its static files to a web server, and the container has no other."""
     settings = getattr(sys.modules.get("django.conf"), "settings", None)
     if settings is None or not settings.configured or "django.contrib.staticfiles" not in settings.INSTALLED_APPS:
         return application
-    has_collected = settings.STATIC_ROOT and os.path.isdir(settings.STATIC_ROOT)
+    has_collected = settings.STATIC_ROOT and any(not name.startswith(".") for name in names_in(settings.STATIC_ROOT))
     if has_collected and any("whitenoise" in name for name in settings.MIDDLEWARE):
         return application
     handlers = importlib.import_module("django.contrib.staticfiles.handlers")
@@ -46,13 +51,6 @@ def log_refused_writes() -> None:
         signals.got_request_exception.connect(log, weak=False)
 
 
-def allow_local_names() -> None:
-    """With DEBUG and no ALLOWED_HOSTS, Django serves the names under `.localhost`, but only since its version 3.1."""
-    settings = getattr(sys.modules.get("django.conf"), "settings", None)
-    if settings is not None and settings.configured and settings.DEBUG and not settings.ALLOWED_HOSTS:
-        settings.ALLOWED_HOSTS = [".localhost", "127.0.0.1", "[::1]"]
-
-
 def as_asgi(application):
     """Without `wsgi.input_terminated`, Flask would take a chunked body for an empty one."""
     return WSGIMiddleware(lambda environ, respond: application({**environ, "wsgi.input_terminated": True}, respond))
@@ -60,10 +58,11 @@ def as_asgi(application):
 
 def main(reference):
     application = load(reference)
-    allow_local_names()
+    naru_django_hosts.allow_local_host()
     if rejection := naru_django_hosts.rejection():
         sys.exit(rejection)
     naru_django_hosts.keep_debug_pages_local()
+    naru_django_static.allow_missing_manifest()
     log_refused_writes()
     is_asgi = inspect.iscoroutinefunction(application) or inspect.iscoroutinefunction(application.__call__)
     application = with_static_files(application, is_asgi)

@@ -1,11 +1,13 @@
 // Runs esbuild with wrangler's `rules`, which its command line cannot express. It is no part of the bundle.
 //
-// Arguments: the interpreter's directory, which has esbuild; the rules as JSON; flags as for esbuild's command line.
-// If the bundling fails, the diagnostics go to stderr, and one sentence with the next step goes to stdout.
+// Arguments: the interpreter's directory, which has esbuild; the engine; the rules as JSON; flags as for esbuild's command line.
+// If the bundling fails, the diagnostics go to stderr, and one sentence with the next step goes to stdout. If only the interpreter
+// lacks something, stdout has NEEDS_WORKERD and a clause that can follow "because".
 
-import { readFile } from "node:fs/promises";
-import { createRequire } from "node:module";
-import { join } from "node:path";
+import { createHash } from "node:crypto";
+import { copyFile, readFile } from "node:fs/promises";
+import { builtinModules, createRequire } from "node:module";
+import { dirname, join, relative } from "node:path";
 
 const LISTS = ["conditions", "external", "inject"];
 const DEFAULT_RULES = [
@@ -18,7 +20,14 @@ const BINDING_MODULES = {
   "cloudflare:email": "export class EmailMessage {}",
   "cloudflare:workflows": "export class NonRetryableError extends Error {}",
 };
-const AS_SERVER = "run the project as a Node.js server, with a script `start` and no wrangler file";
+/** Stands for workerd's `cloudflare:workers`, so that a stopping pod waits for the work of its `waitUntil`, too. */
+const COUNTING_MODULE = `export * from "cloudflare:workers";
+import { waitUntil as original } from "cloudflare:workers";
+import { counted } from "./workerd/pending.js";
+export const waitUntil = (work) => original(counted(work));`;
+const NEEDS_WORKERD = "workerd: ";
+/** The directory with this file, and the adapter's modules. */
+const adapter = import.meta.dirname;
 
 /** For each type of rule, esbuild's result for a file. The types for JavaScript need no loader. */
 const LOADERS = {
@@ -27,24 +36,77 @@ const LOADERS = {
     contents: `export default new Uint8Array(require("node:buffer").Buffer.from("${await readFile(path, "base64")}", "base64")).buffer`,
     resolveDir: process.cwd(),
   }),
-  CompiledWasm: (path) =>
-    refuse(`JavaScript in Naru cannot run the WebAssembly module ${path}: use a package without one, or ${AS_SERVER}`),
+  CompiledWasm: (path) => refuse(`${NEEDS_WORKERD}it imports the WebAssembly module ${relative(".", path)}`),
 };
 
-const [interpreter, rules, ...flags] = process.argv.slice(2);
+const [interpreter, engine, rules, ...flags] = process.argv.slice(2);
+const isWorkerd = engine === "workerd";
+const config = JSON.parse(await readFile(join(adapter, "config.json"), "utf8"));
 const esbuild = createRequire(join(interpreter, "package.json"))("esbuild");
 try {
-  await esbuild.build({ ...toOptions(flags), plugins: [{ name: "naru", setup }] });
+  const options = { ...toOptions(flags), logLevel: "silent", metafile: isWorkerd, plugins: [{ name: "naru", setup }] };
+  const { metafile, warnings } = await esbuild.build(options);
+  await print(warnings, "warning");
+  if (metafile) checkExports(Object.values(metafile.outputs)[0].exports);
 } catch (error) {
   if (!error.errors?.length) throw error;
-  console.log(explain(error.errors.find(({ pluginName }) => pluginName) ?? error.errors[0]));
+  const reasons = error.errors.toSorted((a, b) => !a.pluginName - !b.pluginName).map(explain);
+  const need = reasons.find((reason) => reason.startsWith(NEEDS_WORKERD));
+  if (!need) await print(error.errors, "error");
+  console.log(need ?? reasons[0]);
+}
+
+async function print(messages, kind) {
+  const texts = await esbuild.formatMessages(messages, { kind, color: process.stderr.isTTY });
+  process.stderr.write(texts.join(""));
+}
+
+/** workerd would start without a class that the wrangler file names, and fail when that is used. */
+function checkExports(exported) {
+  const { classes, workflows, entrypointBindings } = config.workerd;
+  const lost = classes.find(({ name }) => !exported.includes(name));
+  const others = [...workflows.map(({ className }) => className), ...Object.values(entrypointBindings)];
+  const other = others.find((name) => !exported.includes(name));
+  if (lost) {
+    console.log(
+      `the entry does not export the class ${lost.name}, whose Durable Objects would be lost: export it, or add a migration ` +
+        "with `renamed_classes` or `deleted_classes` to the wrangler file",
+    );
+  } else if (other) {
+    console.log(`the entry does not export the class ${other}, which the wrangler file names: export it`);
+  }
+}
+
+/** Leaves the built-in modules to workerd, which has them only for `import`. */
+function leaveBuiltIns(build) {
+  build.onResolve({ filter: /^\.\/module\.js$/ }, ({ importer }) =>
+    isAdapter(importer) ? { path: "cloudflare:workers", external: true } : undefined,
+  );
+  build.onResolve({ filter: /^cloudflare:workers$/ }, ({ path, namespace }) =>
+    namespace === "counting" ? undefined : { path, namespace: "counting" },
+  );
+  build.onLoad({ filter: /./, namespace: "counting" }, () => ({ contents: COUNTING_MODULE, resolveDir: adapter }));
+  build.onResolve({ filter: new RegExp(`^((cloudflare|node):.*|${builtinModules.join("|")})$`) }, ({ path, kind }) => ({
+    path: path.includes(":") ? path : `node:${path}`,
+    ...(kind === "require-call" ? { namespace: "required" } : { external: true }),
+  }));
+  build.onLoad({ filter: /./, namespace: "required" }, ({ path }) => ({
+    contents: `import * as all from ${JSON.stringify(path)}; module.exports = all.default ?? all;`,
+  }));
+}
+
+/** Puts a WebAssembly module beside the bundle, where workerd compiles it. */
+async function copyModule(path, { outfile }) {
+  const name = `${createHash("sha256").update(await readFile(path)).digest("hex").slice(0, 16)}.wasm`;
+  await copyFile(path, join(dirname(outfile), name));
+  return { path: `./${name}`, external: true };
 }
 
 function setup(build) {
-  const adapter = join(build.initialOptions.entryPoints[0], "..");
+  if (isWorkerd) leaveBuiltIns(build);
   build.onResolve({ filter: /^naru:(build|handlers)$/ }, ({ path }) => ({ path, namespace: "generated" }));
   build.onLoad({ filter: /./, namespace: "generated" }, async ({ path }) => ({
-    contents: await (path === "naru:build" ? buildModule(adapter) : handlersModule(build.initialOptions)),
+    contents: await (path === "naru:build" ? buildModule() : handlersModule(build.initialOptions)),
     resolveDir: adapter,
   }));
   build.onResolve({ filter: /^cloudflare:/ }, ({ path }) => BINDING_MODULES[path] && { path, namespace: "binding" });
@@ -55,13 +117,14 @@ function setup(build) {
     const patterns = globs.map((glob) => glob.replace(/[.+?^${}()|[\]\\]/g, "\\$&").replace(/\*+/g, ".*"));
     const filter = new RegExp(`^(${patterns.join("|")})$`);
     build.onResolve({ filter }, async ({ path, kind, importer, resolveDir, pluginData }) => {
-      if (pluginData || kind === "entry-point" || isAdapter(build, importer)) return;
+      if (pluginData || kind === "entry-point" || isAdapter(importer)) return;
       if (type === "ESModule" && (importer.includes("/node_modules/") || importer.startsWith(interpreter))) return;
       const found = await build.resolve(path, { kind, resolveDir, pluginData: type });
       if (found.errors.length > 0) return;
       // Like workerd, run each module of a build's output, whatever the project's `sideEffects` says about its sources.
       // TypeScript and JSX are left to esbuild, which applies no tsconfig.json to a path from a plugin.
       if (type === "ESModule") return /\.m?js$/.test(found.path) ? { path: found.path, sideEffects: true } : undefined;
+      if (type === "CompiledWasm" && isWorkerd) return copyModule(found.path, build.initialOptions);
       return { path: found.path, suffix: `?${type}`, pluginData: type };
     });
   }
@@ -69,9 +132,8 @@ function setup(build) {
 }
 
 /** The time is only for `version_metadata`: without it, the same sources must give the same image. */
-async function buildModule(adapter) {
-  const { bindings } = JSON.parse(await readFile(join(adapter, "config.json"), "utf8"));
-  const hasVersion = bindings.some(({ kind }) => kind === "version");
+function buildModule() {
+  const hasVersion = config.bindings.some(({ kind }) => kind === "version");
   return `export const buildTime = "${hasVersion ? new Date().toISOString() : ""}";`;
 }
 
@@ -86,8 +148,8 @@ async function handlersModule({ alias }) {
   return 'export { default } from "./listeners.js"; import * as entry from "naru:application"; Object.keys(entry);';
 }
 
-function isAdapter(build, path) {
-  return path.startsWith(join(build.initialOptions.entryPoints[0], ".."));
+function isAdapter(path) {
+  return path.startsWith(adapter);
 }
 
 function refuse(text) {
@@ -97,10 +159,9 @@ function refuse(text) {
 function explain({ text, pluginName }) {
   if (pluginName) return text;
   const [, module] = /^Could not resolve "(.*?)"/.exec(text) ?? [];
-  if (module === "cloudflare:node")
-    return `Naru does not provide cloudflare:node: remove that import and the export, and ${AS_SERVER}`;
-  if (module?.startsWith("cloudflare:")) return `Naru does not provide ${module}: remove the code that imports it`;
-  if (module?.startsWith("node:")) return `Naru does not provide ${module}: do without it, or ${AS_SERVER}`;
+  if (/^(cloudflare|node):/.test(module)) return `${NEEDS_WORKERD}it imports ${module}`;
+  const [, name] = /^No matching export in ".*\/adapter\/module\.js" for import "(.*?)"/.exec(text) ?? [];
+  if (name) return `${NEEDS_WORKERD}it imports ${name} from cloudflare:workers`;
   if (module)
     return `cannot find the module ${module}: install it, or name the command that builds it as \`command\` under [build] in naru.toml`;
   if (text.startsWith("No loader")) return `${text}: give it the type Text or Data in \`rules\` of a wrangler file`;

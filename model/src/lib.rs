@@ -44,6 +44,7 @@ pub mod storage;
 pub mod taint;
 pub mod telemetry;
 pub mod tenant;
+pub mod usage;
 pub mod validation;
 pub mod version;
 

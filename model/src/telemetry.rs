@@ -8,6 +8,7 @@
 //! | `…/NAME/log?cursor=C&limit=N` | a [`Page`] of [`LogLine`] |
 //! | `…/NAME/log?sinceTime=T&tail=true&cursor=C&limit=N` | an [`ArchivePage`]; only applications have one |
 //! | `…/NAME/imports` | a [`Page`] of [`ComponentImports`] |
+//! | `namespaces/NS/usage?sinceTime=T` | a tenant's [`UsageReport`](crate::usage::UsageReport), from the cluster's store |
 //!
 //! `NAME` is [`workload_name`]. A workload without records and idle pods is in no list, and its pages are empty.
 //! Each node responds to a [`TelemetryQuery`] with its share, and the API server merges the shares.
@@ -288,6 +289,8 @@ pub enum TelemetryQuery {
     Archive(ArchiveQuery),
     /// For a JSON array of [`ComponentImports`], of the workload's newest pod on the node.
     Imports { namespace: String, name: String },
+    /// For the node's next [`UsageBatch`](crate::usage::UsageBatch), or `null`. The node drops the batch with this id.
+    Usage { last_stored: Option<u64> },
 }
 
 /// Selects lines of an archived log. Times are in microseconds since 1970.

@@ -2,18 +2,30 @@
 //! API has it.
 
 use jiff::SignedDuration;
+use naru_application::addresses::{ADDRESS_FORMAT, Address, PATH_FORMAT, is_host, is_path};
 use naru_model::{
     duration::{go, parse_go},
     quantity::Quantity,
     validation::names::is_dns1123_subdomain,
 };
 
+/// A host name, perhaps with a path.
 pub fn host(text: &str) -> Result<String, String> {
+    let Address { host, path } = Address::new(text);
+    let address = Address { host: host.to_ascii_lowercase(), path }.to_string();
+    Address::is_valid(&address).then_some(address).ok_or_else(|| format!("must be {ADDRESS_FORMAT}"))
+}
+
+pub fn host_name(text: &str) -> Result<String, String> {
     let host = text.to_ascii_lowercase();
-    let is_valid = is_dns1123_subdomain(&host) && host.parse::<std::net::IpAddr>().is_err();
-    is_valid
+    is_host(&host)
         .then_some(host)
-        .ok_or_else(|| "must be a DNS name without scheme or port, such as shop.example.com".into())
+        .ok_or_else(|| "must be a DNS name without scheme, port or path, such as www.example.com".into())
+}
+
+pub fn path_prefix(text: &str) -> Result<String, String> {
+    let path = if text.len() > 1 { text.trim_end_matches('/') } else { text };
+    is_path(path).then(|| path.to_owned()).ok_or_else(|| format!("must be {PATH_FORMAT}"))
 }
 
 pub fn object_name(text: &str) -> Result<String, String> {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::{checks, dotenv};
 
 /// The settings of `naru deploy`.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, PartialEq, Eq, Args)]
 pub struct DeploymentArgs {
     #[command(flatten)]
     pub program: ProgramArgs,
@@ -19,7 +19,7 @@ pub struct DeploymentArgs {
     /// The clients that can reach the application [default: public, or none for a program without HTTP].
     #[arg(long, value_name = "HOW", value_enum)]
     pub expose: Option<Expose>,
-    /// A host name of the application. May be repeated [default: a name under the cluster's domain, or under .localhost].
+    /// A host name of the application, perhaps with a path, as in shop.example.com/api. May be repeated [default: a name under the cluster's domain, or under .localhost].
     #[arg(long, value_parser = checks::host)]
     pub host: Vec<String>,
     /// A Secret of the type kubernetes.io/tls with your own certificate for the hosts.
@@ -53,13 +53,13 @@ pub struct DeploymentArgs {
     /// Deploy although Naru does not provide this import or binding, such as acme:mail/send or AI. A call of it fails. May be repeated.
     #[arg(long, value_name = "NAME")]
     pub allow_missing: Vec<String>,
-    /// Deploy a project although the application changes from WebAssembly to a Linux container, or back.
+    /// Deploy a project although the application changes from WebAssembly to a Linux container, from the interpreter to workerd, or back.
     #[arg(long)]
     pub change_kind: bool,
 }
 
 /// The value of `--expose`. It is read as users write it, and serialized as an Application has it.
-#[derive(Debug, Clone, Copy, ValueEnum, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all(deserialize = "lowercase"))]
 pub enum Expose {
     /// HTTP at its hosts, and in the cluster.
@@ -74,7 +74,7 @@ pub enum Expose {
 }
 
 /// The settings that `naru dev`, `naru run` and `naru deploy` share. Each takes precedence over `naru.toml`.
-#[derive(Debug, Clone, Default, Args)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
 pub struct ProgramArgs {
     #[command(flatten)]
     pub environment: EnvironmentArgs,
@@ -109,7 +109,7 @@ impl ProgramArgs {
 }
 
 /// The environment of a program.
-#[derive(Debug, Clone, Default, Args)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
 pub struct EnvironmentArgs {
     /// An environment variable; a name alone takes its value from this shell. May be repeated.
     #[arg(short, long, value_name = "NAME[=VALUE]")]
@@ -123,11 +123,16 @@ impl EnvironmentArgs {
     /// The variables of all files and flags. The values of flags are literal.
     ///
     /// # Errors
-    /// If a file cannot be read, a name is invalid, or a name without a value is not set in this process.
+    /// If a file cannot be read, a name or a value is invalid, or a name without a value is not set in this process.
     pub fn variables(&self) -> anyhow::Result<BTreeMap<String, String>> {
-        let mut variables = BTreeMap::new();
+        let mut variables = BTreeMap::<String, String>::new();
         for file in &self.env_file {
             variables.extend(dotenv::read(file).context("--env-file")?);
+        }
+        if let Some((name, _)) = variables.iter().find(|(_, value)| value.contains('\0')) {
+            bail!(
+                "--env-file: the value of {name} cannot have a zero byte: encode it, for example in Base64"
+            );
         }
         for text in &self.env {
             // For Wrangler, this flag chooses an environment.
@@ -177,5 +182,11 @@ mod tests {
         let error = format!("{:#}", variables("A=1\nB=a secret\n", &[]).unwrap_err());
         assert!(error.starts_with("--env-file: line 2 of") && !error.contains("secret"), "{error}");
         assert!(variables("", &["NARU_TEST_NOT_SET"]).is_err());
+    }
+
+    #[test]
+    fn a_zero_byte_is_refused() {
+        let error = variables("A=hunter2\0x\n", &[]).unwrap_err().to_string();
+        assert!(error.contains("A cannot have a zero byte") && !error.contains("hunter2"), "{error}");
     }
 }

@@ -25,6 +25,7 @@ mod file_rules; // Selects the files that are deployed.
 mod flags; // The flags that override `naru.toml`.
 mod gitignore;
 mod manifest; // `naru.toml`, and the manifests of other tools.
+mod members; // Several projects as one.
 mod name;
 mod needs; // From a project and flags to an application's spec.
 mod origin;
@@ -36,6 +37,7 @@ mod schema; // Finds the signs that a database would lack its tables.
 mod shell; // Quotes the commands that messages suggest.
 mod template; // The projects of `naru new`.
 mod tree; // Reads the files of a project.
+mod untrusted; // Packs the project of a stranger.
 mod user_cache;
 mod watch; // Notices changed files, for `naru dev`.
 
@@ -43,22 +45,26 @@ pub use advice::{
     database_paths::{DatabasePaths, PathChange},
     table_setup::TableSetup,
 };
-pub use build::{Artifact, BuildOptions, Builder, DrizzleConfig, LinuxTarget};
+pub use build::{Artifact, BuildMode, BuildOptions, Builder, DrizzleConfig, LinuxTarget};
 pub use environment::{EnvironmentError, environment_namespace};
 pub use flags::{DeploymentArgs, EnvironmentArgs, ProgramArgs, variable};
+pub use members::{Member, MembersError, has_members, open_members};
 pub use name::service_name;
 pub use naru_wasm_spin::NATS_URL;
 pub use needs::{
-    Existing, Inputs, Needs, Source, Target, check_new_secrets, check_variables_are_read, claim_secrets,
-    claim_variables, names_outside_stores, recorded, redis_labels,
+    BUILD_EXTENSION, BuildFile, BuildFileError, Existing, Inputs, Needs, Source, Target,
+    check_database_variables, check_new_secrets, check_variables_are_read, claim_secrets, claim_variables,
+    names_outside_stores, redis_labels,
 };
 pub use plan::{Plan, Report, default_application_name};
 pub use program::{
-    Content, DataUse, Extent, PackedAssets, PackedImage, PrivateFile, Program, SplitArchive, read_file,
+    BUILD_LABEL, Content, DataUse, Extent, LocalWorkerd, PackedAssets, PackedImage, PrivateFile, Program,
+    SplitArchive, read_file,
 };
 pub use registry_login::{auth_in, stored_auth};
 pub use schema::UnappliedSchema;
 pub use shell::shell_word;
 pub use template::{Language, Template};
 pub use tree::{EncodingError, ReadError, decode_text, read_text};
+pub use untrusted::restrict_to_dir;
 pub use watch::{Sources, Watched};

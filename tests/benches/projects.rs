@@ -8,8 +8,8 @@ use std::{
 
 use naru_tests::{
     Cluster, DEADLINE, Foreground,
-    bench::{Peer, Samples, Table, cpu_seconds, descendants, report, wrk},
-    checkout, eventually_within, finish,
+    bench::{Peer, Samples, Table, cpu_seconds, report, settle, total_cpu_seconds, wrk},
+    checkout, finish,
     javascript::{JavaScriptProject, Site, copy_into},
     tool,
 };
@@ -189,29 +189,6 @@ fn large_source() -> String {
     };
     let handlers = (0..32_000).map(handler).collect::<Vec<_>>().join(",\n");
     format!("const all = [{handlers}];\nexport default {{ fetch: () => Response.json(all.length) }};")
-}
-
-/// Waits until the cluster uses less than a tenth of a core. It optimises code in the background.
-async fn settle(cluster: &Cluster) {
-    eventually_within(Duration::from_mins(5), "the cluster is quiet", async || {
-        let before = total_cpu_seconds(cluster);
-        sleep(Duration::from_secs(2)).await;
-        let used = total_cpu_seconds(cluster) - before;
-        if used < 0.2 { Ok(()) } else { Err(format!("{used:.1} s of CPU time in 2 s")) }
-    })
-    .await;
-}
-
-/// The CPU time of all of the cluster's processes, including those that have exited, such as compilers.
-fn total_cpu_seconds(cluster: &Cluster) -> f64 {
-    let exited_ticks = |pid: u32| {
-        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-        // `cutime` and `cstime` are the 14th and 15th field after the name, in 1/100 s.
-        let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(13).take(2);
-        fields.filter_map(|field| field.parse::<f64>().ok()).sum::<f64>()
-    };
-    let pids = descendants(cluster.pid()).into_iter().chain([cluster.pid()]);
-    cpu_seconds(cluster.pid()) + pids.map(exited_ticks).sum::<f64>() / 100.0
 }
 
 fn disk_kib(cluster: &Cluster) -> f64 {

@@ -6,6 +6,10 @@ use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, Request, Response, header};
 use http_body_util::BodyExt as _;
 use kube::client::Body;
+use naru_data_client::{
+    blobs::{BlobOperation, BlobResponse},
+    wire::{decode_reply, encode_request},
+};
 use serde_json::Value;
 
 use crate::{Clients, DEADLINE, cluster::client_config};
@@ -98,6 +102,17 @@ impl Api {
     }
     pub async fn delete(&self, path: &str, options: &Value) -> Reply {
         self.send("DELETE", path, &[("content-type", JSON)], options.to_string()).await
+    }
+
+    /// Executes an operation on an application's blobs, which must succeed.
+    pub async fn blob(&self, namespace: &str, application: &str, operation: BlobOperation) -> BlobResponse {
+        let path = format!("/apis/data.naru.dev/v1/namespaces/{namespace}/blobs/{application}/requests");
+        let request = naru_data_client::Request::Blob(application.into(), operation);
+        let reply = self.send("POST", &path, &[], encode_request(&request)).await;
+        match decode_reply(&reply.bytes) {
+            Some(Ok(naru_data_client::Response::Blob(response))) => response,
+            other => panic!("{path}: status {} with {other:?}", reply.status),
+        }
     }
 
     /// Starts a watch in the format that `accept` requests.

@@ -74,5 +74,8 @@ impl Drop for Foreground {
             signal(self.child.id(), Signal::TERM);
             let _ = self.child.wait();
         }
+        if std::thread::panicking() {
+            eprintln!("--- output of the command:\n{}", self.output());
+        }
     }
 }

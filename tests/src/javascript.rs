@@ -27,6 +27,19 @@ pub fn build_interpreter() {
     finish(naru_command().args(["deploy", "shop", "--dry-run"]).current_dir(&dir).envs([cache_home()])).ok();
 }
 
+/// As [`build_interpreter`], and also puts workerd's package into the cache.
+pub fn fetch_workerd() {
+    crate::prepared::once("workerd", |dir| {
+        copy_into(&checkout("tests/projects/objects"), dir);
+        // The package comes before the base image, which this port does not have.
+        fs::write(dir.join("naru.toml"), "engine = 'workerd'\nbuild.base = '127.0.0.1:1/absent'")
+            .expect("a file");
+        let output =
+            finish(naru_command().args(["deploy", "--dry-run"]).current_dir(dir).envs([cache_home()]));
+        assert!(output.stderr.contains("failed to pull 127.0.0.1:1/absent"), "{}", output.stderr);
+    });
+}
+
 /// A project's directory, and the cluster to which it is deployed.
 pub struct JavaScriptProject {
     pub cluster: Cluster,

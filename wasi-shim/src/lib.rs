@@ -23,7 +23,8 @@
 //! Not here: pulling images, pods, restarts, probes, Service addresses.
 
 use naru_wasm_capabilities::{
-    Arguments, Config, Files, IncomingHttp, LinkNames, Logging, OpenTelemetry, OutgoingHttp, Sockets,
+    Arguments, Config, Files, IncomingHttp, LinkNames, Logging, OpenTelemetry, OutgoingHttp, RateLimits,
+    Sockets,
 };
 use naru_wasm_crypto::Crypto;
 pub use naru_wasm_databases::{
@@ -60,6 +61,7 @@ fn extensions() -> Extensions {
         .with::<LinkNames>()
         .with::<Logging>()
         .with::<OpenTelemetry>()
+        .with::<RateLimits>()
         .with::<Crypto>()
         .with::<KeyValue>()
         .with::<Blobstore>()

@@ -10,7 +10,7 @@ use k8s_openapi::api::{
     core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Secret, Service},
 };
 use naru_application::{
-    Application, Deletion,
+    Application, DataLayout, Deletion,
     conditions::READY,
     data_users::{CLAIM, SECRET},
     deletion::{self, EXIT_TIMEOUT, StoredData},
@@ -42,6 +42,8 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<()> {
     let (name, application) = (&api.application.name, api.stored().await?);
     let (config_maps, has_deployment) = (api.list::<ConfigMap>().await?, exists::<Deployment>(&api).await?);
     let deletion = Deletion::new(&api.application, application.as_ref(), &config_maps, has_deployment);
+    let record = config_maps.iter().find(|map| map.name() == api.application.data_name());
+    let layout = DataLayout::new(application.as_ref(), record);
     let (claim, has_secrets) = (api.claim().await?, exists::<Secret>(&api).await?);
     let has_objects = claim.is_some() || has_secrets || exists::<Service>(&api).await?;
     let before = if args.data {
@@ -65,7 +67,7 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<()> {
 
     // Ctrl-C does not interrupt the writes, which take a moment, and after each of which the command can be repeated.
     let interrupt = signals::shutdown_token()?;
-    keep_records(&api, &deletion).await;
+    keep_records(&api, &deletion, &layout).await;
     if let Some(application) = &application {
         request(&api, application, args.data).await?;
     }
@@ -81,7 +83,7 @@ pub async fn delete(args: DeleteArgs) -> anyhow::Result<()> {
         let confirmed = interrupt.run_until_cancelled(withdrawal::confirm_deletion(&api)).await;
         if let Err(error) = confirmed.context("interrupted").and_then(|confirmed| confirmed) {
             // Without them, the repeated command would find no application.
-            keep_records(&api, &deletion).await;
+            keep_records(&api, &deletion, &layout).await;
             return Err(error);
         }
     }
@@ -156,12 +158,12 @@ async fn data_objects(api: &ApplicationApi) -> anyhow::Result<Vec<(&'static str,
 }
 
 /// Creates the records by which a later command finds the data, unless they exist. A full quota must not prevent a deletion.
-async fn keep_records(api: &ApplicationApi, deletion: &Deletion) {
+async fn keep_records(api: &ApplicationApi, deletion: &Deletion, layout: &DataLayout) {
     let (name, older) = (&api.application, &deletion.older_stores);
     let create = async {
         let existing = api.list::<ConfigMap>().await?;
         let older = (!older.is_empty()).then(|| deletion::older_stores_record(name, older));
-        for record in older.into_iter().chain([deletion::data_record(name)]) {
+        for record in older.into_iter().chain([deletion::data_record(name, layout)]) {
             if existing.iter().all(|map| map.name() != record.name()) {
                 api.create(&record).await?;
             }
@@ -284,7 +286,7 @@ async fn delete_remaining(api: &ApplicationApi, mut data: StoredData) -> anyhow:
 }
 
 /// Waits until the `deleted` Application is gone. Fails if another has its name, since the objects and the data are then that one's.
-async fn finalized(api: &ApplicationApi, deleted: Option<&Application>) -> anyhow::Result<()> {
+pub async fn finalized(api: &ApplicationApi, deleted: Option<&Application>) -> anyhow::Result<()> {
     let started = Instant::now();
     while let Some(live) = api.stored().await? {
         ensure!(

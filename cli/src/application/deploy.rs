@@ -3,38 +3,37 @@
 //! All checks come before the first change, apart from the empty namespace of a new environment.
 //! The rollout is one conditional write, so a killed command leaves none half done.
 
+mod members;
+mod trust;
+mod writes;
+
 use std::{
+    cell::Cell,
     collections::{BTreeMap, BTreeSet},
     path::Path,
 };
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use futures::future::LocalBoxFuture;
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Service};
-use kube::api::PostParams;
-use naru_application::{
-    Application, Canary, Exposure, HOST_VARIABLE, ProgramKind, Version, VersionState,
-    names::{ApplicationName, BOUND_STORES, RUNTIME_CONFIG_KEY},
-    secret_scopes::SecretScopes,
+use naru_application::{Application, names::ApplicationName, secret_scopes::SecretScopes};
+use naru_model::Object as _;
+use naru_project::{
+    BuildMode, BuildOptions, DataUse, Existing, Inputs, LinuxTarget, Needs, Plan, Program, Source, Target,
 };
-use naru_model::{
-    Object as _,
-    validation::{FieldErrors, summary},
-};
-use naru_project::{BuildOptions, Existing, Inputs, LinuxTarget, Needs, Plan, Source, Target};
-use serde_json::{Value, json};
+use tempfile::TempPath;
+use writes::{Writes, has_failed};
 
 use super::{
-    api::{self, ApplicationApi},
+    api::ApplicationApi,
+    progress::Goal,
     registry_login::{self, NewLogin},
     retry::{retry, status_code},
     rollout, schema,
     unkept_files::{self, AcceptedLoss},
-    withdrawal,
 };
 use crate::{
-    args::{DeployArgs, ManifestFormat},
+    args::DeployArgs,
     cluster::{self, Cluster, NotRunning},
     environment, image,
     key_value::list_stores,
@@ -43,14 +42,6 @@ use crate::{
 
 const CONFLICT: Option<u16> = Some(409);
 
-/// The writes of a deployment.
-struct Writes {
-    application: Application,
-    migrations: Option<ConfigMap>,
-    secrets: BTreeMap<String, String>,
-    removed_secrets: Vec<String>,
-}
-
 /// A deployment, as the build of a Linux image sees it.
 struct LinuxDeployment<'a> {
     /// A dry run may have none.
@@ -58,40 +49,76 @@ struct LinuxDeployment<'a> {
     inputs: &'a Inputs,
 }
 
-/// A deployment that the cluster has accepted.
-struct Written {
-    api: ApplicationApi,
-    application: Application,
-    secrets_version: Option<String>,
+/// The cluster, or the error that follows those in the project's own files. A dry run may have neither.
+struct Connection {
+    cluster: Option<Cluster>,
+    error: Cell<Option<anyhow::Error>>,
 }
 
-pub async fn deploy(args: DeployArgs) -> anyhow::Result<()> {
+/// A deployment that is built, and has passed all checks.
+struct Prepared {
+    /// `None` for a dry run.
+    destination: Option<(Cluster, ApplicationApi)>,
+    before: Option<Application>,
+    writes: Writes,
+    program: Program,
+    data_use: DataUse,
+    login: Option<NewLogin>,
+    commit: Option<String>,
+}
+
+pub async fn deploy(mut args: DeployArgs) -> anyhow::Result<()> {
     let interrupt = signals::shutdown_token()?;
-    let written = interrupt.run_until_cancelled(build_and_write(&args)).await.context("interrupted")??;
-    let Some(Written { api, application, secrets_version }) = written else { return Ok(()) };
-    rollout::finish(&api.chosen_by(&args.cluster), &application, secrets_version.as_deref()).await
+    let _pulled = interrupt.run_until_cancelled(pull_build(&mut args)).await.context("interrupted")??;
+    let connection = interrupt.run_until_cancelled(Connection::open(&args)).await.context("interrupted")?;
+    let is_untrusted = trust::is_untrusted(&args, connection.cluster.as_ref());
+    let source = if interrupt.run_until_cancelled(is_untrusted).await.context("interrupted")?? {
+        interrupt.run_until_cancelled(open_untrusted(&args)).await.context("interrupted")??
+    } else if let Some(members) =
+        naru_project::open_members(Path::new(&args.source), args.cluster.environment.as_deref())?
+    {
+        return members::deploy(&args, &connection, &members, &interrupt).await;
+    } else {
+        open(&args)?
+    };
+    let prepared = interrupt
+        .run_until_cancelled(prepare(&args, &connection, &source, &BTreeSet::new(), &BTreeSet::new()))
+        .await
+        .context("interrupted")??;
+    if args.dry_run {
+        return writes::print([&prepared.writes].into_iter(), args.output);
+    }
+    let (written, secrets_version) =
+        interrupt.run_until_cancelled(prepared.write()).await.context("interrupted")??;
+    let goal =
+        Goal { written: &written, secrets_version: secrets_version.as_deref(), is_version_fixed: true };
+    let served = rollout::complete(prepared.api(), &goal, None).await?;
+    if args.output.is_none() {
+        return served.print_url();
+    }
+    let is_changed = prepared.before.as_ref().is_none_or(|before| prepared.writes.changes(before));
+    output::say(format_args!("{:#}", served.report(is_changed)))
 }
 
-/// `None` for a dry run.
-async fn build_and_write(args: &DeployArgs) -> anyhow::Result<Option<Written>> {
-    let source = open(args)?;
+/// `members` names the applications that are deployed together with this one, and `queues` their Queues.
+async fn prepare(
+    args: &DeployArgs,
+    connection: &Connection,
+    source: &Source,
+    members: &BTreeSet<&str>,
+    queues: &BTreeSet<String>,
+) -> anyhow::Result<Prepared> {
     if let Some(plan) = source.plan() {
         let name = args.name.clone().unwrap_or_else(|| plan.name());
         eprintln!("naru: {}", output::printable(&format!("{name} is {}", plan.summary()), &[]));
     }
     // Everything that can be checked without a build comes first.
-    let mut inputs = Inputs::of_deployment(&source, &args.settings)?;
+    let mut inputs = Inputs::of_deployment(source, &args.settings)?;
     if let Some(name) = &args.name {
         application_name("default", name)?;
     }
-    let (cluster, namespace) = match connect(args).await {
-        Ok((cluster, namespace)) => (Some(cluster), namespace),
-        Err(error) if args.dry_run && error.is::<NotRunning>() => {
-            (None, args.cluster.namespace_or("default")?)
-        }
-        Err(error) => return Err(error),
-    };
-    check_bindings(&source, &inputs, args, cluster.as_ref(), &namespace).await?;
+    let (cluster, namespace) = connection.destination(args).await?;
+    check_bindings(source, &inputs, args, cluster.as_ref(), &namespace, members).await?;
     let mut default_migrations = BTreeMap::new();
     if let Some(plan) = source.plan()
         && !args.settings.unset.iter().any(|key| key == "migrations")
@@ -105,19 +132,26 @@ async fn build_and_write(args: &DeployArgs) -> anyhow::Result<Option<Written>> {
             default_migrations = schema::settle(&unapplied, &name, api.as_ref(), &args.cluster).await?;
         }
     }
-    // The build may write files that Git does not ignore.
-    let commit = match source.plan() {
-        Some(plan) => plan.commit().await,
-        None => None,
-    };
+    let mode = build_mode(args, source)?;
+    // The build may write files that Git does not ignore. `git status` runs the repository's filters, which a dry run must not.
+    let commit =
+        if args.dry_run && source.plan().is_some() { None } else { source.commit(args.no_build).await };
     let linux = LinuxDeployment { cluster: cluster.as_ref(), inputs: &inputs };
-    let options =
-        BuildOptions { reuses_result: args.no_build, flags: &args.settings.program, linux: Some(&linux) };
-    let artifact = source.build(options).await?;
+    let options = BuildOptions { mode, flags: &args.settings.program, linux: Some(&linux) };
+    let artifact = source.build(options).await.map_err(|error| {
+        if mode == BuildMode::LastResult && !args.no_build {
+            anyhow!("{error:#}; for --dry-run, you can also give the file of `naru build`")
+        } else {
+            error
+        }
+    })?;
     inputs.add_artifact(&artifact)?;
+    if let Some(plan) = source.plan().filter(|_| mode != BuildMode::LastResult) {
+        plan.record_built_commit(commit.as_deref());
+    }
     inputs.set_default_migrations(default_migrations);
     let (program, plan) = (&artifact.program, artifact.revised_plan.as_ref().or(source.plan()));
-    check_bindings(&source, &inputs, args, cluster.as_ref(), &namespace).await?;
+    check_bindings(source, &inputs, args, cluster.as_ref(), &namespace, members).await?;
     let name = application_name(&namespace, &args.name.clone().unwrap_or_else(|| source.name(program)))?;
 
     let api = cluster.as_ref().map(|cluster| ApplicationApi::new(cluster, name.clone()));
@@ -139,75 +173,123 @@ async fn build_and_write(args: &DeployArgs) -> anyhow::Result<Option<Written>> {
         inputs.set_image_pull_secret(&name.registry_logins());
     }
     let target = Target { name: &name, image: reference, data_use: &data_use, existing: Some(&existing) };
-    let needs = Needs::derive(&inputs, &target)?;
+    let mut needs = Needs::derive(&inputs, &target)?;
+    super::send_to::resolve(api.as_ref(), &name.name, &mut needs.spec, existing.application.as_ref(), queues)
+        .await?;
     let notes = needs.notes.clone();
     let before = existing.application.clone();
-    let writes = Writes::new(&name, existing.application, needs, args, commit)?;
+    let mut writes = Writes::new(&name, existing.application, needs, args, commit.clone())?;
+    if !members.is_empty() {
+        writes.keep_commit(before.as_ref());
+    }
     for note in notes {
         eprintln!("naru: {}", output::printable(&note, &[]));
     }
     super::secret::warn_of_unchecked_passwords(&writes.application, &writes.secrets);
     let Writes { application, migrations, secrets, .. } = &writes;
     schema::check_wanted(api.as_ref(), application, migrations.as_ref(), secrets, plan, args).await?;
-    let Some((cluster, api)) = cluster.zip(api).filter(|_| !args.dry_run) else {
-        return writes.print(args.output).map(|()| None);
+    let destination = cluster.zip(api.map(|api| api.chosen_by(&args.cluster))).filter(|_| !args.dry_run);
+    let prepared =
+        Prepared { destination, before, writes, program: program.clone(), data_use, login, commit };
+    let accepted = match (args.loss.yes, inputs.declines_storage()) {
+        (true, _) => AcceptedLoss::All,
+        (false, true) => AcceptedLoss::PlainFiles,
+        (false, false) => AcceptedLoss::Nothing,
     };
-
-    writes.check_admission(&api).await?;
-    let names_secrets = !writes.secrets.is_empty() || !writes.removed_secrets.is_empty();
-    if writes.application.spec.storage.as_ref().is_some_and(|storage| storage.backup.is_some()) {
-        super::volume::check_schedule(&cluster, &name).await?;
-    }
-    let is_new = writes.application.metadata.uid.is_none();
-    let replaces_pods = |before: &Application| {
-        names_secrets
-            || before.spec != writes.application.spec
-            || SecretScopes::of(before).restricted != SecretScopes::of(&writes.application).restricted
-    };
-    if before.as_ref().is_some_and(replaces_pods) {
-        let accepted = match (args.loss.yes, inputs.declines_storage()) {
-            (true, _) => AcceptedLoss::All,
-            (false, true) => AcceptedLoss::PlainFiles,
-            (false, false) => AcceptedLoss::Nothing,
-        };
-        unkept_files::confirm_beyond(&api, accepted).await?;
-    }
-    image::upload_program(program, &cluster, &namespace).await?;
-    if let Some(login) = &login {
-        login.store(&api).await?;
-    }
-    if let Some(migrations) = &writes.migrations {
-        create_migrations(&api, migrations).await?;
-    }
-    let images =
-        super::secret::deployed_images(before.as_ref(), &writes.application, &writes.secrets, &data_use);
-    // A deployment that names no secret promises nothing about them.
-    let secrets_version = if names_secrets {
-        api.change_secrets(&writes.secrets, &writes.removed_secrets, Some(&images)).await?
-    } else {
-        None
-    };
-    if is_new {
-        super::older_stores::record(&api).await?;
-    }
-    let application = api.write(&writes.application).await?;
-    if !application.spec.stopped {
-        eprintln!("naru: starting {}", name.name);
-    }
-    Ok(Some(Written { api, application, secrets_version }))
+    prepared.check_with_cluster(accepted, members).await?;
+    Ok(prepared)
 }
 
-/// Also returns the namespace. That of a new environment is created now, since the remedies for later refusals, such as
-/// `naru db sql`, need it.
-async fn connect(args: &DeployArgs) -> anyhow::Result<(Cluster, String)> {
-    let cluster = cluster::running_or_own(args.cluster.kubeconfig.as_deref()).await?.without_retries()?;
-    let namespace = if args.dry_run {
-        args.cluster.namespace_or(&cluster.config.default_namespace)?
-    } else {
-        environment::create(&cluster, &args.cluster).await?;
-        environment::namespace(&cluster, &args.cluster).await?
-    };
-    Ok((cluster, namespace))
+impl Prepared {
+    fn api(&self) -> &ApplicationApi {
+        &self.destination.as_ref().expect("a dry run only prints").1
+    }
+
+    async fn check_with_cluster(
+        &self,
+        accepted: AcceptedLoss,
+        members: &BTreeSet<&str>,
+    ) -> anyhow::Result<()> {
+        let Self { destination: Some((cluster, api)), before, writes, .. } = self else { return Ok(()) };
+        writes.check_admission(api).await?;
+        super::logins::check(api, before.as_ref(), &writes.application, members).await?;
+        if writes.application.spec.storage.as_ref().is_some_and(|storage| storage.backup.is_some()) {
+            super::volume::check_schedule(cluster, &api.application).await?;
+        }
+        let replaces_pods = |before: &Application| {
+            writes.names_secrets()
+                || before.spec != writes.application.spec
+                || SecretScopes::of(before).restricted != SecretScopes::of(&writes.application).restricted
+        };
+        if before.as_ref().is_some_and(replaces_pods) {
+            unkept_files::confirm_beyond(api, accepted).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the Application that the cluster has accepted, and the version of its Secret if that has changed.
+    async fn write(&self) -> anyhow::Result<(Application, Option<String>)> {
+        let ((cluster, api), writes) =
+            (self.destination.as_ref().expect("a dry run only prints"), &self.writes);
+        image::upload_program(&self.program, cluster, &api.application.namespace).await?;
+        if let Some(login) = &self.login {
+            login.store(api).await?;
+        }
+        if let Some(migrations) = &writes.migrations {
+            create_migrations(api, migrations).await?;
+        }
+        let images = super::secret::deployed_images(
+            self.before.as_ref(),
+            &writes.application,
+            &writes.secrets,
+            &self.data_use,
+        );
+        // A deployment that names no secret promises nothing about them.
+        let secrets_version = if writes.names_secrets() {
+            api.change_secrets(&writes.secrets, &writes.removed_secrets, Some(&images)).await?
+        } else {
+            None
+        };
+        if self.before.is_none() {
+            super::older_stores::record(api).await?;
+        }
+        let application = api.write(&writes.application).await?;
+        if !application.spec.stopped {
+            eprintln!("naru: starting {}", api.application.name);
+        }
+        Ok((application, secrets_version))
+    }
+}
+
+impl Connection {
+    async fn open(args: &DeployArgs) -> Self {
+        match cluster::running_or_own(args.cluster.kubeconfig.as_deref())
+            .await
+            .and_then(Cluster::without_retries)
+        {
+            Ok(cluster) => Self { cluster: Some(cluster), error: Cell::new(None) },
+            Err(error) => {
+                let error = Some(error).filter(|error| !(args.dry_run && error.is::<NotRunning>()));
+                Self { cluster: None, error: Cell::new(error) }
+            }
+        }
+    }
+
+    /// The cluster and the namespace. That of a new environment is created now, since the remedies for later refusals, such
+    /// as `naru db sql`, need it.
+    async fn destination(&self, args: &DeployArgs) -> anyhow::Result<(Option<Cluster>, String)> {
+        if let Some(error) = self.error.take() {
+            return Err(error);
+        }
+        let Some(cluster) = &self.cluster else { return Ok((None, args.cluster.namespace_or("default")?)) };
+        let namespace = if args.dry_run {
+            args.cluster.namespace_or(&cluster.config.default_namespace)?
+        } else {
+            environment::create(cluster, &args.cluster).await?;
+            environment::namespace(cluster, &args.cluster).await?
+        };
+        Ok((Some(cluster.clone()), namespace))
+    }
 }
 
 impl LinuxTarget for LinuxDeployment<'_> {
@@ -226,19 +308,60 @@ impl LinuxTarget for LinuxDeployment<'_> {
 
 /// If Linux is Naru's choice, says so, and checks that the cluster has it.
 async fn announce_linux(plan: &Plan, cluster: Option<&Cluster>) -> anyhow::Result<()> {
-    if let Some(reason) = plan.linux_reason() {
-        let (name, reason) = (plan.name(), output::printable(reason, &[]));
-        if let Some(cluster) = cluster {
-            ensure!(
-                !image::is_wasm_only(cluster).await,
-                "{name} needs a Linux container, because {reason}, and this cluster runs only WebAssembly: create one \
-                 with `sudo naru up --network host` and another --data-dir"
-            );
-        }
+    let Some(reason) = plan.linux_reason().or(plan.workerd_reason()) else { return Ok(()) };
+    let (name, reason, is_workerd) =
+        (plan.name(), output::printable(reason, &[]), plan.workerd_reason().is_some());
+    if let Some(cluster) = cluster {
+        ensure!(
+            !image::is_wasm_only(cluster).await,
+            "{name} needs {}a Linux container, because {reason}, and this cluster runs only WebAssembly: create one with \
+             `sudo naru up --network host` and another --data-dir{}",
+            if is_workerd { "workerd in " } else { "" },
+            if is_workerd {
+                "; or, to do without that feature, add `engine = \"interpreter\"` to naru.toml"
+            } else {
+                ""
+            }
+        );
+    }
+    if is_workerd {
+        eprintln!("naru: {name} runs on workerd, in a Linux container, because {reason}");
+    } else {
         eprintln!("naru: {name} runs as a Linux container, because {reason}");
         eprintln!("naru: so it shares its node's kernel, and has none of Naru's stores");
     }
     Ok(())
+}
+
+/// If the source is the address of a build, replaces it with a file that lasts as long as the result.
+async fn pull_build(args: &mut DeployArgs) -> anyhow::Result<Option<TempPath>> {
+    let Some(name) = args.source.strip_prefix(image::builds::SCHEME) else { return Ok(None) };
+    ensure!(
+        args.login.username.is_none(),
+        "only this host pulls a build: use `docker login` in place of --username"
+    );
+    let file = image::builds::pull(name).await?;
+    args.source = file.to_str().context("TMPDIR is not UTF-8")?.into();
+    Ok(Some(file))
+}
+
+fn build_mode(args: &DeployArgs, source: &Source) -> anyhow::Result<BuildMode> {
+    if args.no_build {
+        return Ok(BuildMode::LastResult);
+    }
+    let Some(plan) = source.plan().filter(|_| args.dry_run) else { return Ok(BuildMode::Full) };
+    let Some(command) = plan.first_command()? else { return Ok(BuildMode::NoCommands) };
+    eprintln!("naru: a dry run does not run `{command}`, and takes the result of the last build");
+    Ok(BuildMode::LastResult)
+}
+
+async fn open_untrusted(args: &DeployArgs) -> anyhow::Result<Source> {
+    let source =
+        Source::open_untrusted(&args.source, args.cluster.environment.as_deref(), args.name.as_deref());
+    source.await.with_context(|| {
+        let hint = if args.untrusted.is_none() { " (for your own, give --untrusted=false)" } else { "" };
+        format!("cannot deploy {} as a stranger's work{hint}", args.source)
+    })
 }
 
 fn open(args: &DeployArgs) -> anyhow::Result<Source> {
@@ -262,15 +385,16 @@ async fn check_bindings(
     args: &DeployArgs,
     cluster: Option<&Cluster>,
     namespace: &str,
+    members: &BTreeSet<&str>,
 ) -> anyhow::Result<()> {
-    let Some(plan) = source.plan() else { return Ok(()) };
-    let name = application_name(namespace, &args.name.clone().unwrap_or_else(|| plan.name()))?;
+    let Some(name) = source.project_name() else { return Ok(()) };
+    let name = application_name(namespace, args.name.as_ref().unwrap_or(&name))?;
     let (mut existing, mut absent) = (Existing::default(), BTreeSet::new());
     if let Some(cluster) = cluster {
         let api = ApplicationApi::new(cluster, name.clone());
         existing = read_existing(&api).await?;
         let services = api.namespaced::<Service>();
-        for service in inputs.services() {
+        for service in inputs.services().filter(|service| !members.contains(service)) {
             let found = retry(|| services.get_opt(service)).await;
             if found.with_context(|| format!("cannot read the Service {service}"))?.is_none() {
                 absent.insert(service);
@@ -282,18 +406,22 @@ async fn check_bindings(
 
 async fn read_existing(api: &ApplicationApi) -> anyhow::Result<Existing> {
     let application = api.read().await?;
-    let (claim, secret_names) = tokio::try_join!(api.claim(), api.secret_names())?;
+    let (config_maps, record_name) = (api.namespaced::<ConfigMap>(), api.application.data_name());
+    let (claim, secret_names, data_record) =
+        tokio::try_join!(api.claim(), api.secret_names(), retry(|| config_maps.get_opt(&record_name)))?;
+    let data_record =
+        data_record.filter(|map| ApplicationName::of(&map.metadata).as_ref() == Some(&api.application));
     let named_secret_keys = match &application {
         // The rollout reports a Secret that is missing.
         Some(current) => api.named_secret_keys(&current.spec.secrets).await.unwrap_or_default(),
         None => BTreeMap::new(),
     };
-    Ok(Existing { application, claim, secret_names, named_secret_keys, ..Existing::default() })
+    Ok(Existing { application, claim, data_record, secret_names, named_secret_keys, ..Existing::default() })
 }
 
 /// Adds the stores that have keys, if the last deployment has bound any.
 async fn with_stores(api: &ApplicationApi, mut existing: Existing) -> anyhow::Result<Existing> {
-    if existing.application.iter().any(|current| !naru_project::recorded(current, BOUND_STORES).is_empty()) {
+    if !existing.layout().bound_stores.is_empty() {
         let listed = list_stores(&api.client, &api.application.namespace).await;
         existing.stores = listed.context("cannot list the key-value stores")?.stores.into_keys().collect();
     }
@@ -332,26 +460,6 @@ fn check_canary(
     Ok(())
 }
 
-/// Whether the latest rollout of `version` has failed.
-fn has_failed(application: &Application, version: &Version) -> bool {
-    let mut history = application.status.iter().flat_map(|status| &status.history);
-    history
-        .rfind(|record| record.version == *version)
-        .is_some_and(|record| record.state == VersionState::Failed)
-}
-
-/// Whether the cluster would skip the release command of `version`, because that has served before. The database may have
-/// been restored since.
-fn looks_like_rollback(application: &Application, version: &Version) -> bool {
-    let Some(status) = application.status.as_ref().filter(|_| !version.release.is_empty()) else {
-        return false;
-    };
-    let latest = status.history.iter().rfind(|record| record.version == *version);
-    latest.is_some_and(|record| {
-        ![status.version, status.desired_version, status.canary_version].contains(&Some(record.number))
-    })
-}
-
 /// Creates the ConfigMap, unless an earlier deployment has.
 async fn create_migrations(api: &ApplicationApi, migrations: &ConfigMap) -> anyhow::Result<()> {
     match api.create(migrations).await {
@@ -367,121 +475,10 @@ async fn create_migrations(api: &ApplicationApi, migrations: &ConfigMap) -> anyh
     Ok(())
 }
 
-impl Writes {
-    fn new(
-        name: &ApplicationName,
-        current: Option<Application>,
-        needs: Needs,
-        args: &DeployArgs,
-        commit: Option<String>,
-    ) -> anyhow::Result<Self> {
-        let Needs { mut spec, mut secrets, removed_secrets, migrations, runtime_config, annotations, .. } =
-            needs;
-        let mut application =
-            current.unwrap_or_else(|| Application::new(&name.namespace, &name.name, Default::default()));
-        spec.canary = args.canary.map(|percent| Canary { percent: percent.into() });
-        spec.progress_deadline_seconds =
-            args.timeout.map(|timeout| i32::try_from(timeout.as_secs().max(1)).unwrap_or(i32::MAX));
-        if commit.is_some() || spec.version.image != application.spec.version.image {
-            spec.version.commit = commit;
-        }
-        // Only a new version is tried, and can fail. A program that checks its host must be tried at a new one.
-        let checks_new_host = application.spec.version.env.contains_key(HOST_VARIABLE)
-            && (&spec.hosts, spec.expose) != (&application.spec.hosts, application.spec.expose);
-        // These fields are not in the pod template, so a change of them alone would keep the pod that has failed.
-        let Version { first_request, commit, .. } = application.spec.version.clone();
-        let with_same_pods = Version { first_request, commit, ..spec.version.clone() };
-        // A tag may mean another image now, and the cause of a failure may be gone.
-        if !spec.version.image.contains("@sha256:")
-            || checks_new_host
-            || has_failed(&application, &spec.version)
-            || has_failed(&application, &with_same_pods)
-            || looks_like_rollback(&application, &spec.version)
-        {
-            spec.version.restarted_at = Some(Timestamp::now().to_string());
-        }
-        if spec.canary.is_some() {
-            ensure!(
-                spec.version.program != Some(ProgramKind::WithService),
-                "{} has a service, which a canary would run a second time: leave out --canary",
-                name.name
-            );
-            ensure!(
-                matches!(spec.expose.unwrap_or_default(), Exposure::Public | Exposure::Private),
-                "{} gets no HTTP requests to share with a canary: leave out --canary",
-                name.name
-            );
-            ensure!(
-                spec.storage.iter().all(|storage| storage.paths.is_empty()),
-                "two pods must not write the files in the claim of {}, so it can have no canary: leave out --canary",
-                name.name
-            );
-        }
-        let migrations =
-            spec.version.migrations.as_ref().filter(|_| !migrations.is_empty()).map(|map_name| ConfigMap {
-                metadata: name.metadata(map_name),
-                data: Some(migrations),
-                immutable: Some(true),
-                ..ConfigMap::default()
-            });
-        secrets.extend(runtime_config.map(|text| (RUNTIME_CONFIG_KEY.to_owned(), text)));
-
-        let before = std::mem::replace(&mut application.spec, spec);
-        if application.metadata.uid.is_some() {
-            withdrawal::record(&before, &mut application);
-        }
-        application.status = None;
-        api::copy_annotations(Some(&annotations), &mut application);
-        let mut errors = FieldErrors::default();
-        naru_application::validate(&application, &mut errors);
-        ensure!(errors.is_empty(), "cannot deploy {}: {}", name.name, summary(&errors.0));
-        Ok(Self { application, migrations, secrets, removed_secrets })
-    }
-
-    /// Fails if the API server would refuse the Application, so that no secret changes for a version that cannot follow.
-    async fn check_admission(&self, api: &ApplicationApi) -> anyhow::Result<()> {
-        let (applications, wanted) = (api.namespaced::<Application>(), &self.application);
-        let params = PostParams { dry_run: true, ..PostParams::default() };
-        let outcome = if wanted.metadata.uid.is_some() {
-            retry(|| applications.replace(wanted.name(), &params, wanted)).await
-        } else {
-            retry(|| applications.create(&params, wanted)).await
-        };
-        match outcome {
-            // The write itself distinguishes a new status from another client's spec.
-            Err(error) if status_code(&error) != CONFLICT => {
-                Err(error.context(format!("cannot deploy {}", wanted.name())))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Prints the objects as manifests. Secrets are only named.
-    fn print(&self, format: ManifestFormat) -> anyhow::Result<()> {
-        if !self.secrets.is_empty() {
-            let names: Vec<_> = self.secrets.keys().map(String::as_str).collect();
-            eprintln!("naru: the output leaves out the secrets {}", names.join(", "));
-        }
-        let wanted = &self.application;
-        let mut application = Application::new(wanted.namespace(), wanted.name(), wanted.spec.clone());
-        api::copy_annotations(wanted.metadata.annotations.as_ref(), &mut application);
-        let objects: Vec<Value> =
-            self.migrations.iter().map(|map| json!(map)).chain([json!(application)]).collect();
-        match format {
-            ManifestFormat::Json => output::say(format_args!(
-                "{:#}",
-                json!({ "apiVersion": "v1", "kind": "List", "items": objects })
-            )),
-            ManifestFormat::Yaml => {
-                let documents = objects.iter().map(serde_saphyr::to_string).collect::<Result<Vec<_>, _>>()?;
-                output::write_data(documents.join("---\n").as_bytes())
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
 
     #[test]

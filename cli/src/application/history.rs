@@ -111,6 +111,7 @@ fn changes(old: Option<&VersionRecord>, new: &VersionRecord) -> Vec<String> {
         ("migrations", old.migrations != new.migrations),
         ("release command", old.release != new.release),
         ("key-value stores", old.key_value_stores != new.key_value_stores),
+        ("queues to send to", old.send_to != new.send_to),
         ("pod template", old.pod_template_patch != new.pod_template_patch),
     ];
     changes.extend(fields.into_iter().filter(|(_, differs)| *differs).map(|(field, _)| field.to_owned()));

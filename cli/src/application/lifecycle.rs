@@ -5,7 +5,9 @@ use std::{collections::BTreeSet, time::Duration};
 use anyhow::{bail, ensure};
 use jiff::Timestamp;
 use k8s_openapi::api::{apps::v1::Deployment, core::v1::Pod};
-use naru_application::{Application, KUBECTL_RESTARTED_AT, is_failure};
+use naru_application::{
+    Application, KUBECTL_RESTARTED_AT, is_failure, names::ApplicationName, workerd::Workerd,
+};
 use naru_health::waiting_reason;
 use naru_model::{
     Object as _,
@@ -23,6 +25,7 @@ use super::{
 };
 use crate::{
     args::{LifecycleArgs, StopArgs},
+    cluster::Cluster,
     output, tenant,
 };
 
@@ -74,6 +77,24 @@ pub async fn restart(StopArgs { loss, lifecycle: args }: StopArgs) -> anyhow::Re
     } else {
         output::say(format_args!("{name} is scaled to zero, so it has no pods to restart"))
     }
+}
+
+/// Fails while a pod may own Durable Objects. It would go on from its own copies, and leave gaps in the restored logs.
+pub async fn check_objects_stopped(cluster: &Cluster, name: &ApplicationName) -> anyhow::Result<()> {
+    let api = ApplicationApi::new(cluster, name.clone());
+    let Some(Application { spec, .. }) = api.stored().await? else { return Ok(()) };
+    if !spec.version.workerd.as_ref().is_some_and(Workerd::has_objects) {
+        return Ok(());
+    }
+    let has_exited = |pod: &Pod| matches!(phase(pod), "Succeeded" | "Failed");
+    let arguments = name.arguments();
+    ensure!(
+        spec.stopped && api.list::<Pod>().await?.iter().all(has_exited),
+        "{} has Durable Objects or Workflows, which cannot be restored while it runs; nothing was changed: run `naru stop \
+         {arguments}` first, and `naru start {arguments}` afterwards",
+        name.name
+    );
+    Ok(())
 }
 
 async fn write_stopped(api: &ApplicationApi, stopped: bool) -> anyhow::Result<Application> {

@@ -16,6 +16,7 @@ mod diagnostics; // Warning events and the log of a failed version.
 mod exec;
 mod history;
 mod lifecycle; // `naru restart`, `stop` and `start`.
+mod logins; // Checks new logins.
 mod logs;
 mod older_stores; // Key-value stores that an application has taken over.
 mod port_forward; // The way to an application whose URL does not work from here.
@@ -28,6 +29,7 @@ mod route; // The type of HTTPRoutes.
 mod schema; // Stops a deployment that would have no tables.
 mod secret;
 mod secret_input; // The arguments, standard input and prompt of `naru secret set`.
+mod send_to; // Finds the owners of the queues that a version sends to.
 mod status;
 mod task;
 mod unkept_files; // Confirms the loss of files outside volumes.
@@ -40,7 +42,7 @@ pub use delete::delete;
 pub use deploy::deploy;
 pub use exec::exec;
 pub use history::history;
-pub use lifecycle::{restart, start, stop};
+pub use lifecycle::{check_objects_stopped, restart, start, stop};
 pub use logs::logs;
 pub use promote::promote;
 pub use rollback::rollback;

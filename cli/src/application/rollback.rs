@@ -1,22 +1,73 @@
-//! `naru rollback`: writes a version that has served before into the spec.
+//! `naru rollback`: writes a version that has served before into the spec, of one application or of each member.
 
 mod private_files; // Stops a rollback that would publish them.
 
+use std::path::Path;
+
 use anyhow::{Context as _, ensure};
 use naru_application::{
-    ProgramKind,
+    Application, Exposure, ProgramKind,
     claim::patched_stores,
+    commits,
     rollback::{record_return, replaced_canary, target},
 };
 
 use super::{api::ApplicationApi, progress::Goal, rollout, unkept_files};
-use crate::{args::RollbackArgs, output};
+use crate::{
+    args::{RollbackArgs, TargetArgs},
+    output,
+};
+
+/// A rollback that has passed all checks.
+struct Rollback {
+    api: ApplicationApi,
+    wanted: Application,
+    notes: Vec<String>,
+}
 
 pub async fn rollback(args: RollbackArgs) -> anyhow::Result<()> {
-    let api = ApplicationApi::connect(&args.target.flags()).await?;
+    let flags = args.target.flags();
+    let members = match (&flags.app, &args.commit) {
+        (None, Some(_)) => naru_project::open_members(Path::new("."), flags.cluster.environment.as_deref())?,
+        _ => None,
+    };
+    let names = members.map_or_else(
+        || vec![flags.app.clone()],
+        |all| all.into_iter().map(|member| Some(member.name)).collect(),
+    );
+    let mut rollbacks = Vec::new();
+    for app in names {
+        rollbacks.push(prepare(&args, &TargetArgs { app, ..flags.clone() }).await?);
+    }
+    // The reverse of a deployment's order: callers go back before the members that they call.
+    rollbacks.reverse();
+    rollbacks.sort_by_key(|rollback| rollback.wanted.spec.expose.unwrap_or_default() != Exposure::Public);
+    for Rollback { api, wanted, notes } in rollbacks {
+        let written = api.write(&wanted).await?;
+        for note in notes {
+            eprintln!("naru: {}", output::printable(&note, &[]));
+        }
+        let goal = Goal { written: &written, secrets_version: None, is_version_fixed: true };
+        rollout::finish_within(&api, &goal, args.wait.timeout).await?;
+    }
+    Ok(())
+}
+
+async fn prepare(args: &RollbackArgs, flags: &TargetArgs) -> anyhow::Result<Rollback> {
+    let api = ApplicationApi::connect(flags).await?;
     let (name, current) = (&api.application.name, rollout::observed(&api, api.existing().await?).await?);
-    let record = target(&current, args.to).with_context(|| format!("cannot roll {name} back"))?;
-    let canary = replaced_canary(&current).filter(|_| args.to.is_none());
+    let at_commit = args.commit.as_ref().map(|commit| {
+        commits::version_at(&current, commit).map(|record| record.number).with_context(|| {
+            format!(
+                "nothing was changed, because the history of {name} has no good version of the commit {commit}: see `naru \
+                 history {}`; --app chooses one member",
+                api.application.arguments()
+            )
+        })
+    });
+    let number = at_commit.transpose()?.or(args.to);
+    let record = target(&current, number).with_context(|| format!("cannot roll {name} back"))?;
+    let canary = replaced_canary(&current).filter(|_| number.is_none());
     let record = canary.map_or(record, |(record, _)| record);
     let serving = current.status.as_ref().and_then(|status| status.record(status.version?));
     ensure!(
@@ -30,13 +81,16 @@ pub async fn rollback(args: RollbackArgs) -> anyhow::Result<()> {
     if let Some(serving) = serving.filter(|_| canary.is_none()) {
         private_files::check(&api, record, serving).await?;
     }
-    let mut wanted = current.clone();
+    let (mut wanted, mut notes) = (current.clone(), Vec::new());
     (wanted.spec.version, wanted.spec.canary) = (record.version.clone(), canary.map(|(_, share)| share));
     if record.version.program == Some(ProgramKind::WithService) {
         let spec = &mut wanted.spec;
         (spec.replicas, spec.idle_timeout, spec.scale_to_zero) = (spec.replicas.min(Some(1)), None, false);
         (spec.max_replicas, spec.target_requests) = (None, None);
-        eprintln!("naru: version {} has a service, so it has one replica and never idles", record.number);
+        notes.push(format!("version {} has a service, so it has one replica and never idles", record.number));
+    }
+    if record.version.workerd.as_ref().is_some_and(|workerd| workerd.has_objects()) {
+        (wanted.spec.idle_timeout, wanted.spec.scale_to_zero) = (None, false);
     }
     record_return(&mut wanted, record);
     let is_serving = current.status.as_ref().is_some_and(|status| status.version == Some(record.number));
@@ -44,23 +98,17 @@ pub async fn rollback(args: RollbackArgs) -> anyhow::Result<()> {
         unkept_files::confirm_loss(&api, args.loss.yes).await?;
     }
     let secrets = api.secret_names().await?;
-    let written = api.write(&wanted).await?;
-
-    match (is_serving, current.spec.canary) {
-        _ if canary.is_some() => eprintln!("naru: the canary of {name} stays with version {}", record.number),
-        (true, Some(_)) => eprintln!("naru: removing the canary of {name}"),
-        (true, None) => {
-            eprintln!("naru: {name} stays with version {}, the last that became ready", record.number);
-        }
-        (false, _) => eprintln!("naru: returning {name} to version {}", record.number),
-    }
+    notes.push(match (is_serving, current.spec.canary) {
+        _ if canary.is_some() => format!("the canary of {name} stays with version {}", record.number),
+        (true, Some(_)) => format!("removing the canary of {name}"),
+        (true, None) => format!("{name} stays with version {}, the last that became ready", record.number),
+        (false, _) => format!("returning {name} to version {}", record.number),
+    });
     let history = current.status.iter().flat_map(|status| &status.history);
-    for failing in history.filter(|other| other.failed_requests && other.number >= record.number) {
-        eprintln!("naru: version {} has failed most of its requests", failing.number);
-    }
-    for variable in record.version.env.keys().filter(|variable| secrets.contains(*variable)) {
-        eprintln!("naru: {} is a secret now, and keeps its current value", output::printable(variable, &[]));
-    }
-    let goal = Goal { written: &written, secrets_version: None, is_version_fixed: true };
-    rollout::finish_within(&api, &goal, args.wait.timeout).await
+    let failing = history.filter(|other| other.failed_requests && other.number >= record.number);
+    notes
+        .extend(failing.map(|failing| format!("version {} has failed most of its requests", failing.number)));
+    let hidden = record.version.env.keys().filter(|variable| secrets.contains(*variable));
+    notes.extend(hidden.map(|variable| format!("{variable} is a secret now, and keeps its current value")));
+    Ok(Rollback { api, wanted, notes })
 }

@@ -13,6 +13,7 @@ use naru_application::{
     task,
 };
 use naru_model::{Object as _, pod::is_unreachable};
+use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::{
@@ -38,24 +39,51 @@ pub const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay between polls is the time so far, divided by this, within the bounds of [`BACKOFF`].
 const POLL_DIVISOR: u32 = 25;
 
-/// Waits until the version of `written` serves with the secrets of `secrets_version`, and prints its URL.
-///
-/// # Errors
-/// If the version fails, or another client replaces it. Also on Ctrl-C, which leaves the rollout running.
-pub async fn finish(
-    api: &ApplicationApi,
-    written: &Application,
-    secrets_version: Option<&str>,
-) -> anyhow::Result<()> {
-    finish_within(api, &Goal { written, secrets_version, is_version_fixed: true }, None).await
+/// An application whose rollout is complete.
+pub struct Served {
+    pub application: Application,
+    /// `None` unless it is public, and the URL works from here.
+    pub url: Option<String>,
 }
 
-/// Like [`finish`], but stops watching after `timeout`, if there is one.
+impl Served {
+    /// For `-o json`. docs/reference/deploying.md has the fields.
+    pub fn report(&self, is_changed: bool) -> Value {
+        let (application, status) = (&self.application, self.application.status.as_ref());
+        json!({
+            "name": application.name(),
+            "namespace": application.namespace(),
+            "changed": is_changed,
+            "version": status.and_then(|status| status.desired_version),
+            "image": application.spec.version.image,
+            "commit": application.spec.version.commit,
+            "url": self.url.as_ref().or_else(|| status?.url.as_ref()),
+        })
+    }
+
+    pub fn print_url(&self) -> anyhow::Result<()> {
+        self.url.iter().try_for_each(|url| output::say(output::printable(url, &[])))
+    }
+}
+
+/// Like [`complete`], and prints the URL.
 pub async fn finish_within(
     api: &ApplicationApi,
     goal: &Goal<'_>,
     timeout: Option<Duration>,
 ) -> anyhow::Result<()> {
+    complete(api, goal, timeout).await?.print_url()
+}
+
+/// Waits until the goal serves, but stops watching after `timeout`, if there is one.
+///
+/// # Errors
+/// If the version fails, or another client replaces it. Also on Ctrl-C, which leaves the rollout running.
+pub async fn complete(
+    api: &ApplicationApi,
+    goal: &Goal<'_>,
+    timeout: Option<Duration>,
+) -> anyhow::Result<Served> {
     let name = &api.application;
     watch(api, async {
         let live = settled(api, goal, timeout).await?;
@@ -92,7 +120,9 @@ pub async fn finish_within(
                 api.application.name
             );
         }
-        let Some(mut url) = live.status.and_then(|status| status.url) else { return Ok(()) };
+        let mut served = Served { application: live, url: None };
+        let live = &served.application;
+        let Some(mut url) = live.status.as_ref().and_then(|status| status.url.clone()) else { return Ok(served) };
         if !is_public {
             eprintln!("naru: its address in the cluster is {}", output::printable(&url, &[]));
         } else if api::is_out_of_reach(&url, &api.server).await {
@@ -104,9 +134,9 @@ pub async fn finish_within(
             port_forward::suggest(api, &url, live.spec.canary.is_some()).await;
         } else {
             gateway::avoid_closed_ports(&mut [&mut url], &exceptions.closed_ports);
-            output::say(output::printable(&url, &[]))?;
+            served.url = Some(url);
         }
-        Ok(())
+        Ok(served)
     })
     .await
 }

@@ -175,7 +175,7 @@ async fn recorded_migrations(
 
 /// Whether `--unset` has turned the default of `key` off.
 fn declines(application: &Application, key: &str) -> bool {
-    naru_project::recorded(application, DECLINED).contains(key)
+    application.recorded(DECLINED).contains(key)
 }
 
 /// Fails if all databases of `schema` are empty, and no version of the application has served. After that, or for a dry run
@@ -256,15 +256,12 @@ async fn check_database(
     let Some(project) = project else { return Ok(()) };
 
     let paths = wanted.spec.storage.as_ref().map(|storage| &storage.paths[..]).unwrap_or_default();
-    let hidden = project.databases_under_volume(paths)?;
-    if let Some(file) = hidden.first().filter(|_| serving.is_none()) {
-        bail!(
-            "the volume of {name} begins empty, and would hide the project's database {file}: list that in .naruignore; if \
-             you need its content, bring it with `naru volume import` after the deployment"
-        );
-    }
+    let hidden = project.files_under_volume(paths)?;
     if !declines(wanted, "migrations")
-        && let Some(file) = project.replaced_databases()?.iter().find(|file| !hidden.contains(file))
+        && let Some(file) = project
+            .replaced_databases()?
+            .iter()
+            .find(|file| hidden.iter().all(|other| other.as_os_str() != file.as_str()))
     {
         ensure!(
             is_filled().await?,
@@ -325,8 +322,8 @@ async fn check_database(
 fn missing_tables(setup: &TableSetup, name: &str, flags: &str) -> String {
     let remedy = match &setup.command {
         Some(command) => format!(
-            "deploy with `--unset release`, and then run `naru task {flags} -- {command}` once. If that code keeps existing \
-             rows, you can instead put `release = \"{command}\"` at the top of naru.toml"
+            "deploy with `--unset release`, and then run `naru task {flags} -- {command}` once, also if that deployment \
+             fails for lack of the tables. If that code keeps existing rows, you can instead put `release = \"{command}\"` at the top of naru.toml"
         ),
         None => "move that code into a script of its own, and put `release = \"python SCRIPT\"` at the top of naru.toml, \
                  which runs it for each version; to deploy without tables, give `--unset release`"

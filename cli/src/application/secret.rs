@@ -1,21 +1,26 @@
 //! `naru secret`: the variables that all versions of an application share, and that no rollback restores.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use anyhow::{Context as _, bail, ensure};
-use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::{apps::v1::Deployment, core::v1::Pod};
 use kube::api::ListParams;
 use naru_application::{
     Application, ProgramKind, VersionRecord,
-    conditions::SECRETS_FAILED,
+    conditions::{REFUSED, SECRETS_FAILED},
     names::{FILE_KEYS, PROJECT, RUNTIME_CONFIG_KEY},
     secrets::{DeployedImages, SCOPED},
 };
-use naru_model::Object as _;
+use naru_model::{Object as _, pod::is_active, selector::matches_api};
 use naru_project::{
-    DataUse, EnvironmentArgs, NATS_URL, check_new_secrets, check_variables_are_read, claim_secrets,
-    default_application_name, recorded,
+    DataUse, EnvironmentArgs, NATS_URL, check_database_variables, check_new_secrets,
+    check_variables_are_read, claim_secrets, default_application_name,
 };
+use serde::Serialize;
+use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::{
@@ -24,14 +29,26 @@ use super::{
     rollout, secret_input, unkept_files,
 };
 use crate::{
-    args::{SecretCommand, TargetArgs},
+    args::{OutputFormat, SecretCommand, TargetArgs},
     output,
     retry::retry,
 };
 
+/// Which pods have a change of the secrets. It is the field `state` of `-o json`.
+#[derive(Clone, Copy, Serialize)]
+#[serde(rename_all = "camelCase")]
+enum ChangeState {
+    /// All that serve.
+    Applied,
+    /// Those of the next `naru start`.
+    Stopped,
+    /// Those of the first deployment.
+    NotDeployed,
+}
+
 pub async fn secret(command: SecretCommand) -> anyhow::Result<()> {
     match command {
-        SecretCommand::Set { secrets, env_file, loss, wait, target } => {
+        SecretCommand::Set { secrets, env_file, loss, wait, output, target } => {
             let api = ApplicationApi::connect(&target).await?;
             let mut values = EnvironmentArgs { env: Vec::new(), env_file }.variables()?;
             values
@@ -46,13 +63,15 @@ pub async fn secret(command: SecretCommand) -> anyhow::Result<()> {
                 Some(current) => check_variables_are_read(&current, values.keys())?,
                 None => check_is_upcoming(&api, &target).await?,
             }
-            change(&api, &values, &[], loss.yes, wait.timeout).await
+            let state = change(&api, &values, &[], loss.yes, wait.timeout).await?;
+            report(&api, state, values.keys().collect(), output)
         }
-        SecretCommand::Rm { names, loss, wait, target } => {
-            change(&ApplicationApi::connect(&target).await?, &BTreeMap::new(), &names, loss.yes, wait.timeout)
-                .await
+        SecretCommand::Rm { names, loss, wait, output, target } => {
+            let api = ApplicationApi::connect(&target).await?;
+            let state = change(&api, &BTreeMap::new(), &names, loss.yes, wait.timeout).await?;
+            report(&api, state, names.iter().collect(), output)
         }
-        SecretCommand::Ls { target } => list(&ApplicationApi::connect(&target).await?).await,
+        SecretCommand::Ls { output, target } => list(&ApplicationApi::connect(&target).await?, output).await,
     }
 }
 
@@ -70,7 +89,7 @@ async fn check_is_upcoming(api: &ApplicationApi, target: &TargetArgs) -> anyhow:
     }
     let (applications, all) = (api.namespaced::<Application>(), ListParams::default());
     let others = retry(|| applications.list(&all)).await.context("cannot list the applications")?;
-    if let Some(other) = others.iter().find(|other| recorded(other, PROJECT).contains(name)) {
+    if let Some(other) = others.iter().find(|other| other.recorded(PROJECT).contains(name)) {
         bail!(
             "this project is deployed as {0}: give `--app {0}`, or `--app {name}` for a new application",
             other.name()
@@ -94,7 +113,7 @@ pub fn deployed_images(
     let versions = history.map(|record| &record.version).chain(current.map(|current| &current.spec.version));
     // Spin's manifest is not read here, so each of its secrets counts.
     let (is_spin, file_keys) =
-        (matches!(data_use, DataUse::Wasm { is_spin: true, .. }), recorded(wanted, FILE_KEYS));
+        (matches!(data_use, DataUse::Wasm { is_spin: true, .. }), wanted.recorded(FILE_KEYS));
     let is_restricted = |key: &&String| {
         *key != RUNTIME_CONFIG_KEY && (is_spin || file_keys.contains(&format!("{SCOPED}{key}")))
     };
@@ -127,7 +146,7 @@ fn is_database_login(value: &str) -> bool {
         && rest.split_once('@').is_some_and(|(login, _)| login.contains(':'))
 }
 
-async fn list(api: &ApplicationApi) -> anyhow::Result<()> {
+async fn list(api: &ApplicationApi, format: OutputFormat) -> anyhow::Result<()> {
     let (name, mut secrets) = (&api.application.name, api.secret_names().await?);
     let application = api.read().await?;
     if let Some(application) = &application {
@@ -138,7 +157,42 @@ async fn list(api: &ApplicationApi) -> anyhow::Result<()> {
         _ if secrets.is_empty() => eprintln!("naru: {name} has no secrets"),
         _ => {}
     }
-    secrets.iter().try_for_each(output::say)
+    match format {
+        OutputFormat::Table => secrets.iter().try_for_each(output::say),
+        OutputFormat::Json => {
+            let items: Value = secrets.iter().map(|name| json!({ "name": name })).collect();
+            output::say(format_args!("{items:#}"))
+        }
+    }
+}
+
+/// Prints the outcome of a change of the secrets `names`. docs/reference/secrets.md has the fields, on which programs rely.
+fn report(
+    api: &ApplicationApi,
+    state: ChangeState,
+    names: BTreeSet<&String>,
+    format: OutputFormat,
+) -> anyhow::Result<()> {
+    let (name, arguments) = (&api.application.name, api.application.arguments());
+    match (format, state) {
+        (OutputFormat::Json, _) => {
+            let namespace = &api.application.namespace;
+            let outcome = json!({ "namespace": namespace, "application": name, "state": state, "secrets": Vec::from_iter(names) });
+            output::say(format_args!("{outcome:#}"))?;
+        }
+        (OutputFormat::Table, ChangeState::Applied) => {
+            eprintln!("naru: all versions of {name} that serve have the changed secrets");
+        }
+        (OutputFormat::Table, ChangeState::Stopped) => {
+            eprintln!("naru: {name} is stopped, and gets the changed secrets at `naru start {arguments}`");
+        }
+        (OutputFormat::Table, ChangeState::NotDeployed) => {
+            eprintln!(
+                "naru: {name} is not deployed in this namespace yet: its first version will have the secrets"
+            );
+        }
+    }
+    Ok(())
 }
 
 async fn change(
@@ -147,7 +201,7 @@ async fn change(
     remove: &[String],
     is_confirmed: bool,
     timeout: Option<Duration>,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<ChangeState> {
     let (name, arguments) = (&api.application.name, api.application.arguments());
     let mut application = api.read().await?;
     let known = api.secret_names().await?;
@@ -156,6 +210,7 @@ async fn change(
         bail!("name {} is not that of a secret of {name}: see `naru secret ls --app {arguments}`", index + 1);
     }
     if let Some(current) = &application {
+        check_database_variables(current, set)?;
         check_new_secrets(current, set.keys().filter(|key| !known.contains(*key)))?;
     }
     // Its handlers would stay ready, and get no messages. Only a deployment knows whether the pod has a publisher.
@@ -172,12 +227,7 @@ async fn change(
         *current = api.write(current).await?;
     }
     let secrets_version = api.change_secrets(set, remove, None).await?;
-    let Some(application) = application else {
-        eprintln!(
-            "naru: {name} is not deployed in this namespace yet: its first version will have the secrets"
-        );
-        return Ok(());
-    };
+    let Some(application) = application else { return Ok(ChangeState::NotDeployed) };
     warn_of_unchecked_passwords(&application, set);
     let goal =
         Goal { written: &application, secrets_version: secrets_version.as_deref(), is_version_fixed: false };
@@ -187,12 +237,7 @@ async fn change(
     for variable in remove.iter().filter(|secret| live.spec.version.env.contains_key(*secret)) {
         eprintln!("naru: {name} also has a plain variable {variable}, which applies again");
     }
-    if live.spec.stopped {
-        eprintln!("naru: {name} is stopped, and gets the changed secrets at `naru start {arguments}`");
-    } else {
-        eprintln!("naru: all versions of {name} that serve have the changed secrets");
-    }
-    Ok(())
+    Ok(if live.spec.stopped { ChangeState::Stopped } else { ChangeState::Applied })
 }
 
 /// Waits until the versions that serve have the secrets. Another version that has failed is only worth a warning.
@@ -216,14 +261,32 @@ async fn taken_up(
             rollout::check(api, &live).await?;
         }
         // The condition is about the failure, and says nothing of the other pods.
-        if api.list::<Deployment>().await?.iter().all(progress::is_rolled_out) {
+        let deployments = api.list::<Deployment>().await?;
+        if deployments.iter().all(progress::is_rolled_out) {
             let failure = progress::describe_failure(&api.application, &live).unwrap_or_default();
             eprintln!("naru: warning: {}", output::printable(&failure, &[]));
             rollout::drain(api, goal, timeout).await?;
             return Ok(live);
         }
+        if let Some(reason) = waiting_reason(&deployments, &api.list::<Pod>().await?) {
+            // Beside a failed version, the controller quotes the reason only when it has given up on the pod.
+            if failure.message.contains(reason.trim_end_matches('.')) {
+                rollout::check(api, &live).await?;
+            }
+            ensure!(failure.reason != REFUSED, "{}: {}; {reason}", api.application.name, failure.message);
+        }
         rollout::poll_delay(started).await;
     }
+}
+
+/// The reason for which a pod of an unfinished rollout crashes, is refused, or has no node.
+fn waiting_reason(deployments: &[Deployment], pods: &[Pod]) -> Option<String> {
+    deployments.iter().filter(|deployment| !progress::is_rolled_out(deployment)).find_map(|deployment| {
+        let is_own = |pod: &&Pod| {
+            matches_api(&deployment.spec.selector, pod.metadata.labels.as_ref()) && is_active(pod)
+        };
+        naru_health::waiting_reason(deployment, &pods.iter().filter(is_own).collect::<Vec<_>>())
+    })
 }
 
 #[cfg(test)]

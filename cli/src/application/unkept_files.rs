@@ -69,8 +69,7 @@ async fn find(api: &ApplicationApi) -> anyhow::Result<Vec<UnkeptFile>> {
         return Ok(Vec::new());
     }
     // A node that does not know the search would run a WebAssembly command a second time.
-    let is_command =
-        api.stored().await?.is_none_or(|live| !naru_project::recorded(&live, PROCESS).is_empty());
+    let is_command = api.stored().await?.is_none_or(|live| !live.recorded(PROCESS).is_empty());
     let searches = pods.iter().map(|pod| async move {
         if is_command || is_unreachable(pod) {
             return Err(pod);

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::{bail, ensure};
 use naru_application::{VersionState, names::RUNTIME_CONFIG_KEY};
-use naru_project::{check_variables_are_read, claim_variables, variable};
+use naru_project::{check_database_variables, check_variables_are_read, claim_variables, variable};
 use serde_json::json;
 
 use super::{api::ApplicationApi, history::pinned_image, progress::Goal, rollout, unkept_files};
@@ -82,6 +82,7 @@ async fn change(
         "only the canary of {name} would get the change: run `naru promote {arguments}` or `naru rollback {arguments}` first"
     );
     check_variables_are_read(&current, set.keys())?;
+    check_database_variables(&current, set)?;
     let (secrets, names) = (api.secret_names().await?, set.keys().chain(unset).collect::<Vec<_>>());
     let managed = api.named_secret_keys(&current.spec.secrets).await?;
     for key in &names {

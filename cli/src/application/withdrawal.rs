@@ -1,4 +1,4 @@
-//! Fails a command that takes a host name from an application, until all gateways have confirmed that.
+//! Fails a command that takes a host name from an application or changes its logins, until all gateways have confirmed that.
 //!
 //! A gateway that is cut off from the cluster keeps its routes, and may still reach the application's pods. The Application
 //! records what is unconfirmed, so that a repeated command, which changes nothing, fails too.
@@ -71,10 +71,12 @@ pub async fn confirm_deletion(api: &ApplicationApi) -> anyhow::Result<()> {
     refuse(api, &silent_nodes(api, None).await?)
 }
 
+/// A host with other logins counts as another one.
 fn hosts(spec: &ApplicationSpec) -> BTreeSet<String> {
+    let logins = if spec.logins.is_empty() { String::new() } else { format!(" {}", json!(spec.logins)) };
     match (spec.expose.unwrap_or_default(), &spec.hosts[..]) {
-        (Exposure::Public, []) => [DEFAULT_HOST.to_owned()].into(),
-        (Exposure::Public, hosts) => hosts.iter().cloned().collect(),
+        (Exposure::Public, []) => [format!("{DEFAULT_HOST}{logins}")].into(),
+        (Exposure::Public, hosts) => hosts.iter().map(|host| format!("{host}{logins}")).collect(),
         _ => BTreeSet::new(),
     }
 }
@@ -135,5 +137,7 @@ mod tests {
         assert_eq!(withdrawn(&[&two, &one, &one]), ["b.org"]);
         assert_eq!(withdrawn(&[&default, &one, &private]), [DEFAULT_HOST, "a.org"]);
         assert!(withdrawn(&[&one, &private, &one]).is_empty());
+        let guarded = json!({ "image": "web", "hosts": ["a.org"], "logins": [{ "passwords": "staff" }] });
+        assert_eq!(withdrawn(&[&one, &guarded, &guarded]), ["a.org"]);
     }
 }

@@ -27,6 +27,9 @@ pub struct RollbackArgs {
     /// The number of a good version in `naru history`.
     #[arg(long, value_name = "VERSION", value_parser = value_parser!(i64).range(1..))]
     pub to: Option<i64>,
+    /// Return to what was deployed at this commit of Git. In a project with members, all of them do.
+    #[arg(long, value_name = "SHA", value_parser = commit, conflicts_with = "to")]
+    pub commit: Option<String>,
     #[command(flatten)]
     pub loss: LossArgs,
     #[command(flatten)]
@@ -120,4 +123,11 @@ pub struct LogsArgs {
     pub timestamps: bool,
     #[command(flatten)]
     pub target: NamedTargetArgs,
+}
+
+fn commit(text: &str) -> Result<String, &'static str> {
+    let hash = text.to_ascii_lowercase();
+    naru_application::commits::is_hash(&hash)
+        .then_some(hash)
+        .ok_or("must be the hash of a commit, with at least four digits")
 }

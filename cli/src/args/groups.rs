@@ -11,7 +11,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Develop an application", &["new", "dev", "run", "inspect"]),
     (
         "Deploy and watch it",
-        &["plan", "deploy", "status", "logs", "console", "history", "promote", "rollback", "delete"],
+        &["plan", "build", "deploy", "status", "logs", "console", "history", "promote", "rollback", "delete"],
     ),
     ("Operate it", &["exec", "task", "env", "restart", "stop", "start"]),
     ("Manage its secrets and data", &["secret", "db", "kv", "blob", "volume", "queue"]),

@@ -158,6 +158,10 @@ pub enum Command {
     ///
     /// The output is a valid naru.toml, in which you can change any decision. This needs no cluster, and runs no tool.
     Plan(PlanArgs),
+    /// Build a project once, into a file that `naru deploy` takes for each environment.
+    ///
+    /// The file has the program, its settings, its migrations and its commit, and no secret. This needs no cluster.
+    Build(BuildArgs),
     /// Deploy a project, a WebAssembly file or an image as an application, and print its URL.
     ///
     /// A new version replaces the old one once it is ready, and keeps the settings that neither naru.toml nor a flag

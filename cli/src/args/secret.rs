@@ -7,6 +7,7 @@ use clap::Subcommand;
 use super::{
     application::{LossArgs, WaitArgs},
     target::TargetArgs,
+    values::OutputFormat,
 };
 
 #[derive(Debug, Subcommand)]
@@ -23,11 +24,17 @@ pub enum SecretCommand {
         loss: LossArgs,
         #[command(flatten)]
         wait: WaitArgs,
+        /// The output format.
+        #[arg(short, long, value_name = "FORMAT", default_value = "table")]
+        output: OutputFormat,
         #[command(flatten)]
         target: TargetArgs,
     },
     /// List the names of the secrets.
     Ls {
+        /// The output format.
+        #[arg(short, long, value_name = "FORMAT", default_value = "table")]
+        output: OutputFormat,
         #[command(flatten)]
         target: TargetArgs,
     },
@@ -40,6 +47,9 @@ pub enum SecretCommand {
         loss: LossArgs,
         #[command(flatten)]
         wait: WaitArgs,
+        /// The output format.
+        #[arg(short, long, value_name = "FORMAT", default_value = "table")]
+        output: OutputFormat,
         #[command(flatten)]
         target: TargetArgs,
     },

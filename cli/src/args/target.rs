@@ -73,10 +73,12 @@ impl TargetArgs {
         }
     }
 
-    /// As [`TargetArgs::application`], but `None` if no flag names one, and the directory has no project.
+    /// As [`TargetArgs::application`], but `None` if no flag names one, and the directory has no single project.
     pub fn optional_application(&self) -> anyhow::Result<Option<String>> {
         // A project that cannot be read is an error: the command would otherwise act on something else.
-        let is_unnamed = self.app.is_none() && matches!(Plan::detect(Path::new(".")), Ok(None));
+        let here = Path::new(".");
+        let is_unnamed =
+            self.app.is_none() && (naru_project::has_members(here) || matches!(Plan::detect(here), Ok(None)));
         (!is_unnamed).then(|| self.application()).transpose()
     }
 }

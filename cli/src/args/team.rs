@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
-use k8s_openapi::jiff::{SignedDuration, Span, SpanRelativeTo};
+use k8s_openapi::jiff::{SignedDuration, Span, SpanRelativeTo, Timestamp};
 use naru_model::{
     quantity::Quantity,
     tenant::parse_node_selector,
@@ -20,6 +20,9 @@ pub struct TenantArgs {
     /// The kubeconfig of the cluster [default: that of kubectl if it is Naru, else ~/.naru/kubeconfig].
     #[arg(long, value_name = "FILE", global = true)]
     pub kubeconfig: Option<PathBuf>,
+    /// The output format.
+    #[arg(short, long, value_name = "FORMAT", default_value = "table", global = true)]
+    pub output: OutputFormat,
     #[command(subcommand)]
     pub command: TenantCommand,
 }
@@ -32,10 +35,15 @@ pub enum TenantCommand {
     Create(TenantCreateArgs),
     /// List the tenants, with their use and their quotas.
     #[command(alias = "list")]
-    Ls {
-        /// The output format.
-        #[arg(short, long, value_name = "FORMAT", default_value = "table")]
-        output: OutputFormat,
+    Ls,
+    /// Show a tenant's requests, CPU time, bytes sent and storage, by the hour.
+    Usage {
+        /// The tenant's namespace.
+        #[arg(value_parser = namespace)]
+        namespace: String,
+        /// Begin with the hour of this time: one such as 2026-03-01T00:00:00Z, or a duration ago such as 6h or 30d.
+        #[arg(long, value_name = "TIME", value_parser = past_time, default_value = "24h")]
+        since: Timestamp,
     },
     /// Stop a tenant's pods, routes and access within seconds. Its data stays.
     Suspend {
@@ -65,6 +73,9 @@ pub struct TenantCreateArgs {
     /// The name of the namespace.
     #[arg(value_parser = namespace)]
     pub namespace: String,
+    /// Grant it a domain, with the names below it, beside those that it has. May be repeated.
+    #[arg(long, value_name = "DOMAIN", value_parser = domain)]
+    pub domain: Vec<String>,
     /// The cores that its pods may request in all. Their limits may add up to eight times as much [default: 2].
     #[arg(long, value_name = "CORES", value_parser = millicores)]
     pub cpu: Option<i64>,
@@ -157,11 +168,37 @@ impl Role {
     }
 }
 
+fn past_time(text: &str) -> Result<Timestamp, String> {
+    let ago = || {
+        let duration = text.parse::<Span>().ok()?.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
+        Timestamp::now().checked_sub(duration.abs()).ok()
+    };
+    text.parse().ok().or_else(ago).ok_or_else(|| {
+        "must be a time with a zone such as 2026-03-01T00:00:00Z, or a duration such as 30d".to_owned()
+    })
+}
+
 fn namespace(text: &str) -> Result<String, String> {
     let is_valid = dns1123_label(text).is_empty();
     is_valid
         .then(|| text.to_owned())
         .ok_or_else(|| "must be up to 63 lower-case letters, digits and inner '-'".into())
+}
+
+fn domain(text: &str) -> Result<String, String> {
+    let domain = text.to_ascii_lowercase();
+    if !is_dns1123_subdomain(&domain) || !domain.contains('.') {
+        return Err(
+            "must be a DNS name such as shop.example.com, without a wildcard, a port or a path".into()
+        );
+    }
+    if domain.ends_with(".localhost") {
+        return Err(
+            "cannot be granted: NAME.NAMESPACE.localhost always belongs to the namespace that it spells"
+                .into(),
+        );
+    }
+    Ok(domain)
 }
 
 fn lifetime(text: &str) -> Result<SignedDuration, String> {

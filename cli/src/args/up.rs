@@ -1,7 +1,7 @@
 //! Flags of `naru up`.
 
 use std::{
-    net::SocketAddr,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -47,6 +47,11 @@ pub struct UpArgs {
     /// free one].
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     pub gateway_port: Option<u16>,
+    /// Serve the default Gateway on this address of the host, too, such as that of the pod in which Naru runs. Other hosts then
+    /// reach the applications whose names are not under .localhost. Only for the network mode `loopback` [default: only
+    /// localhost].
+    #[arg(long, value_name = "ADDR", value_parser = gateway_address)]
+    pub gateway_address: Option<IpAddr>,
     #[command(flatten)]
     pub ingress: IngressArgs,
     /// The directory in which storage drivers (CSI) register, and mount volumes [default: /var/lib/kubelet with
@@ -101,5 +106,42 @@ impl UpArgs {
             return Err(Self::command().bin_name("naru up").error(ErrorKind::ArgumentConflict, text));
         }
         Ok(())
+    }
+}
+
+fn gateway_address(text: &str) -> Result<IpAddr, &'static str> {
+    let address =
+        text.parse::<IpAddr>().map_err(|_| "must be an IP address without a port, such as 10.0.0.7")?;
+    let address = address.to_canonical();
+    if address.is_loopback() {
+        return Err("must be an address that other hosts reach; localhost is always served");
+    }
+    if address.is_unspecified() || address.is_multicast() || address == Ipv4Addr::BROADCAST {
+        return Err("must be one address of this host; `ip address` lists them");
+    }
+    Ok(address)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_gateway_address_is_one_that_other_hosts_can_reach() {
+        assert_eq!(gateway_address("::ffff:10.0.0.7"), Ok(IpAddr::from([10, 0, 0, 7])));
+        assert!(gateway_address("fd00::7").is_ok());
+        for wrong in [
+            "",
+            "$(POD_IP)",
+            "10.0.0.7:80",
+            "0.0.0.0",
+            "::",
+            "127.0.0.2",
+            "::1",
+            "224.0.0.1",
+            "255.255.255.255",
+        ] {
+            assert!(gateway_address(wrong).is_err(), "{wrong}");
+        }
     }
 }

@@ -1,11 +1,7 @@
 //! Confines SQLite's process as a compiler is: no files, sockets, signals or programs. For an import it can open the files of its
 //! directory, and no others. For statements it keeps one temporary file without a name.
 
-use std::{
-    fs::File,
-    io,
-    os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd},
-};
+use std::{io, path::Path};
 
 use nix::{
     libc,
@@ -48,69 +44,14 @@ pub fn enter(needs_files: bool) -> io::Result<()> {
             .and(limited);
     }
     // Some distributions lack Landlock, and others forbid user namespaces.
-    let restricted = change_root().or_else(|_| restrict_with_landlock()).map_err(|error| {
-        io::Error::other(format!("neither user namespaces nor Landlock are available: {error}"))
-    });
+    let restricted =
+        change_root().or_else(|_| naru_project::restrict_to_dir(Path::new("."))).map_err(|error| {
+            io::Error::other(format!("neither user namespaces nor Landlock are available: {error}"))
+        });
     let calls = [TIME_CALLS, FILE_CALLS, OLDER_FILE_CALLS].concat();
     naru_wasi_shim::confine_process(MEMORY_BYTES, &calls).and(restricted)
 }
 
 fn change_root() -> nix::Result<()> {
     chroot(".").or_else(|_| unshare(CloneFlags::CLONE_NEWUSER).and_then(|()| chroot(".")))
-}
-
-/// Denies the calling thread all files outside the current directory. See `landlock(7)`.
-#[allow(unsafe_code, reason = "libc has no wrappers for Landlock")]
-fn restrict_with_landlock() -> io::Result<()> {
-    /// All rights of the first version of the interface.
-    const RIGHTS: u64 = (1 << 13) - 1;
-    const RULE_PATH_BENEATH: libc::c_long = 1;
-    const NONE: libc::c_long = 0;
-    #[repr(C, packed)]
-    struct PathBeneath {
-        rights: u64,
-        dir: i32,
-    }
-    let checked =
-        |result: libc::c_long| if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) };
-    let (dir, handled) = (File::open(".")?, RIGHTS);
-    let rule = PathBeneath { rights: RIGHTS, dir: dir.as_raw_fd() };
-    // SAFETY: the pointers are to values with the layouts and sizes that the calls demand, and the first call returns a new
-    // descriptor.
-    unsafe {
-        let created =
-            libc::syscall(libc::SYS_landlock_create_ruleset, &raw const handled, size_of::<u64>(), NONE);
-        let ruleset = OwnedFd::from_raw_fd(checked(created)? as i32);
-        let descriptor = libc::c_long::from(ruleset.as_raw_fd());
-        checked(libc::syscall(
-            libc::SYS_landlock_add_rule,
-            descriptor,
-            RULE_PATH_BENEATH,
-            &raw const rule,
-            NONE,
-        ))?;
-        checked(libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1_u64, NONE, NONE, NONE).into())?;
-        checked(libc::syscall(libc::SYS_landlock_restrict_self, descriptor, NONE))?;
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn landlock_leaves_only_the_current_directory() {
-        // Tests run in the directory of their crate.
-        let opens = || ["Cargo.toml", "../Cargo.toml"].map(|path| File::open(path).is_ok());
-        assert_eq!(opens(), [true, true]);
-        match std::thread::spawn(move || restrict_with_landlock().map(|()| opens())).join().unwrap() {
-            Ok(opened) => assert_eq!(opened, [true, false]),
-            Err(error) => {
-                let is_absent =
-                    matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EOPNOTSUPP | libc::EPERM));
-                assert!(is_absent, "{error}");
-            }
-        }
-    }
 }

@@ -3,9 +3,9 @@
 use anyhow::bail;
 use naru_model::image_name;
 use naru_oci_fallback::{Image, ImageKind, PullAuth};
-use naru_project::{DataUse, Program};
+use naru_project::{BUILD_LABEL, DataUse, Program};
 
-use super::{LocalImages, stored};
+use super::{LocalImages, builds, stored};
 use crate::{cluster::Cluster, output};
 
 /// If the program is the name of an image, reads that from the cluster's store, or from its registry. Without a
@@ -48,6 +48,9 @@ fn has_registry(name: &str) -> bool {
 }
 
 async fn inspect(local: LocalImages, image: Image) -> anyhow::Result<DataUse> {
+    if image.naru_labels.contains_key(BUILD_LABEL) {
+        bail!("it is a result of `naru build --push`: put {} before its name", builds::SCHEME);
+    }
     if let ImageKind::Linux(linux) = &image.kind {
         return Ok(DataUse::of_linux_image(&image.volumes, &linux.exposed_ports));
     }

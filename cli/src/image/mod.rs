@@ -3,6 +3,7 @@
 //! WebAssembly files are sent as they are. Container images pass through a temporary directory (`local`), so that the
 //! cluster gets each as an archive of the same form, wherever it came from.
 
+pub mod builds; // Results of `naru build` in registries.
 mod data_use;
 mod local; // Temporary storage for container images.
 mod login; // Credentials for registries.

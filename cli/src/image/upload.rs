@@ -40,6 +40,10 @@ pub async fn upload_program(program: &Program, cluster: &Cluster, namespace: &st
         Content::Local { bytes, is_archive: false, .. } => upload.whole(None, bytes).await,
         Content::Local { bytes, .. } => upload.by_layers(&SplitArchive::of_bytes(bytes)?).await,
         Content::Linux(archive) => upload.by_layers(archive).await,
+        Content::Workerd(images) => {
+            Box::pin(upload_program(&images.sidecar, cluster, namespace)).await?;
+            upload.by_layers(&images.archive).await
+        }
     };
     let stored = stored.with_context(|| format!("cannot upload {name}"))?;
     if let Some(warning) = stored.warning {

@@ -1,6 +1,7 @@
 //! `naru queue`: lists queues and schedules, and sends, retries and deletes messages.
 
 mod name; // The names of an application's queues.
+pub mod owners; // The applications behind `send-to`.
 mod text;
 
 use std::{

@@ -11,6 +11,7 @@ use std::{
 };
 
 use anyhow::{Context as _, bail};
+use futures::future::{BoxFuture, OptionFuture, Shared};
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use naru_connections::real_address;
@@ -49,6 +50,8 @@ pub struct Target {
     /// The pod's address, if this host reaches it.
     pub ip: Option<IpAddr>,
     pub port: u16,
+    /// Connections wait for this.
+    pub opened: Option<Shared<BoxFuture<'static, ()>>>,
 }
 
 impl LocalPort {
@@ -123,6 +126,7 @@ async fn forward(mut client: TcpStream, mut targets: watch::Receiver<Option<Targ
     loop {
         let first = async { targets.wait_for(Option::is_some).await.ok()?.clone() };
         let Ok(Some(target)) = tokio::time::timeout(TARGET_DEADLINE, first).await else { return Ok(()) };
+        OptionFuture::from(target.opened.clone()).await;
         match splice(&mut client, &target).await {
             // The pod was replaced while it was being connected to.
             Err(_) if targets.has_changed().unwrap_or(false) => {}

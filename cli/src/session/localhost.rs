@@ -43,6 +43,8 @@ pub struct LocalhostTunnel {
     /// The port on which the program itself listens. It stays the pod's.
     pub own_port: u16,
     pub named: NamedPorts,
+    /// The port at which workerd gets deliveries from the pod. It is forwarded without a notice.
+    pub workerd_port: Option<u16>,
     /// Whether ports that are not named are forwarded, too.
     pub allows_all: bool,
     /// Whether the pod has a service. Ports that are not named may then be the service's, and stay the pod's.
@@ -93,7 +95,7 @@ impl LocalhostTunnel {
                 Err(error) => error,
             };
             failures += 1;
-            if failures == REPORTED_FAILURES && !self.named.is_empty() {
+            if failures == REPORTED_FAILURES && (!self.named.is_empty() || self.workerd_port.is_some()) {
                 self.notices.print(&format!("cannot forward localhost: {}", output::sentence(&error)));
             }
             tokio::time::sleep(RETRY.after_failures(failures)).await;
@@ -115,6 +117,9 @@ impl LocalhostTunnel {
     /// Connects to a port of this host if the program may, and notifies the user.
     async fn connect(&self, port: u16) -> Option<TcpStream> {
         let program = &self.program;
+        if Some(port) == self.workerd_port {
+            return TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.ok();
+        }
         if port == self.own_port || (self.has_service && !self.named.contains(port)) {
             return None;
         }

@@ -12,8 +12,10 @@ mod objects; // The objects that a session creates. Pure.
 mod pod; // One version: its state, log and standard input.
 mod pod_state;
 mod port_hint; // Finds the port on which a program really listens.
+mod send_to; // The queues of other applications.
 mod settings;
 mod temporary_cluster;
+mod workerd; // Runs workerd on this host.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -24,6 +26,7 @@ use std::{
 };
 
 use anyhow::{Context as _, bail, ensure};
+use futures::{FutureExt as _, future::join_all};
 use k8s_openapi::{
     NamespaceResourceScope,
     api::core::v1::{ConfigMap, LimitRange, Namespace, Node, Pod},
@@ -55,6 +58,7 @@ pub use pod_state::Exit;
 use pod_state::PodState;
 pub use settings::Settings;
 pub use temporary_cluster::ClusterNeeds;
+use workerd::Workerd;
 
 /// The port in the container, for programs that choose their own.
 const DEFAULT_PORT: u16 = 8080;
@@ -79,17 +83,7 @@ pub async fn with_session(
     let found = shutdown.run_until_cancelled(cluster::any_running(settings.kubeconfig.as_deref())).await;
     let serve = async |cluster: Cluster, temporary_kubeconfig: Option<PathBuf>| {
         let session = Session::begin(cluster, name, settings, port, temporary_kubeconfig).await?;
-        let events = Api::default_namespaced(session.cluster.client.clone());
-        let warnings = PodWarnings { events, prefix: format!("{}-", session.objects.name()) };
-        let outcome = tokio::select! {
-            biased;
-            () = shutdown.cancelled() => Ok(ExitCode::SUCCESS),
-            outcome = work(&session) => outcome,
-            never = session.port.serve() => match never {},
-            never = warnings.follow(&session.notices) => match never {},
-        };
-        let remaining = tokio::time::timeout(EVENTS_DEADLINE, warnings.print_remaining(&session.notices));
-        shutdown.run_until_cancelled(remaining).await;
+        let outcome = session.attend(&shutdown, work(&session)).await;
         let removed = session.remove(&hurry).await;
         let code = outcome?;
         removed.map(|()| code)
@@ -103,6 +97,31 @@ pub async fn with_session(
         }
         Some(Err(error)) => Err(error),
     }
+}
+
+/// Starts a session for each member in one temporary cluster, and awaits `work` until Ctrl-C. Their names could take the calls
+/// and the data of deployed applications, so no other cluster is used.
+pub async fn with_member_sessions(
+    members: &[(String, Settings)],
+    needs: ClusterNeeds,
+    work: impl AsyncFnOnce(&[Session], &CancellationToken) -> anyhow::Result<ExitCode>,
+) -> anyhow::Result<ExitCode> {
+    let mut ports = Vec::new();
+    for (_, settings) in members {
+        ports.push(LocalPort::bind(settings.local_port).await?);
+    }
+    let [shutdown, hurry] = signals::tokens()?;
+    let serve = async |_: Cluster, kubeconfig: PathBuf| {
+        let mut sessions = Vec::new();
+        for ((name, settings), port) in members.iter().zip(ports) {
+            let cluster = cluster::open(&kubeconfig).await?;
+            sessions.push(Session::begin(cluster, name, settings, port, Some(kubeconfig.clone())).await?);
+        }
+        let outcome = work(&sessions, &shutdown).await;
+        join_all(sessions.iter().map(|session| session.remove(&hurry))).await;
+        outcome
+    };
+    temporary_cluster::with(needs, &shutdown, &hurry, serve).await
 }
 
 /// The objects that a command has created, and its local port.
@@ -126,6 +145,8 @@ pub struct Session {
     queues: Mutex<BTreeSet<String>>,
     /// The claim that keeps files from one version to the next.
     claim: OnceCell<String>,
+    /// For the versions on workerd, by the names of their pods. Never locked over an await.
+    workerds: Mutex<HashMap<String, Arc<Workerd>>>,
 }
 
 /// How a version is started.
@@ -158,7 +179,11 @@ impl Session {
         let owner = owner.with_context(|| format!("cannot create a ConfigMap for {name}"))?;
         Ok(Self {
             name: name.to_owned(),
-            objects: Objects::owned_by(&owner),
+            objects: if settings.is_member {
+                Objects::of_member(&owner, name)
+            } else {
+                Objects::owned_by(&owner)
+            },
             pods: Api::default_namespaced(cluster.client.clone()),
             is_temporary: temporary_kubeconfig.is_some(),
             settings: Settings {
@@ -170,10 +195,36 @@ impl Session {
             shared: Mutex::default(),
             queues: Mutex::default(),
             claim: OnceCell::new(),
+            workerds: Mutex::default(),
             cluster,
             port,
             local_nodes,
         })
+    }
+
+    /// Serves the local port and prints warnings, until `work` ends or `shutdown` is cancelled.
+    pub async fn attend(
+        &self,
+        shutdown: &CancellationToken,
+        work: impl Future<Output = anyhow::Result<ExitCode>>,
+    ) -> anyhow::Result<ExitCode> {
+        let events = Api::default_namespaced(self.cluster.client.clone());
+        let warnings = PodWarnings { events, prefix: format!("{}-", self.objects.name()) };
+        let outcome = tokio::select! {
+            biased;
+            () = shutdown.cancelled() => Ok(ExitCode::SUCCESS),
+            outcome = work => outcome,
+            never = self.port.serve() => match never {},
+            never = warnings.follow(&self.notices) => match never {},
+        };
+        let remaining = tokio::time::timeout(EVENTS_DEADLINE, warnings.print_remaining(&self.notices));
+        shutdown.run_until_cancelled(remaining).await;
+        outcome
+    }
+
+    /// Begins each line of the program's log, and of the messages about it, if there are several programs.
+    pub fn label(&self) -> String {
+        if self.settings.is_member { format!("{}: ", self.name) } else { String::new() }
     }
 
     /// Creates a pod with the program, and waits until it has started. The local port does not lead to it yet.
@@ -206,6 +257,14 @@ impl Session {
         for note in &needs.notes {
             self.notices.print(note);
         }
+        self.resolve_queues(&mut needs.spec).await?;
+        let named = named_ports(source, &needs);
+        ensure!(
+            artifact.local_workerd.is_none() || !self.settings.is_member,
+            "it runs on workerd, which the other members could not call here: run `naru dev` in its own directory"
+        );
+        let workerd = artifact.local_workerd.clone().map(Workerd::new).transpose()?;
+        needs.secrets.extend(workerd.iter().flat_map(Workerd::settings));
         let parts = self.create_parts(program, &needs, launch).await?;
         let has_queues = self.apply_queues(&needs.spec).await?;
         let flag = self.settings.kubeconfig.as_ref().map(|path| format!(" --kubeconfig {}", path.display()));
@@ -226,7 +285,8 @@ impl Session {
             pod: String::new(),
             program: self.name.clone(),
             own_port: parts.port,
-            named: named_ports(source, &needs),
+            named,
+            workerd_port: workerd.as_ref().map(|workerd| workerd.control.port()),
             allows_all: self.is_temporary,
             has_service: needs.spec.version.program == Some(ProgramKind::WithService),
             notices: Arc::clone(&self.notices),
@@ -238,7 +298,9 @@ impl Session {
         if let Some(release) = self.objects.release_pod(&needs.spec, &manifest) {
             self.release(&release, tunnel.clone()).await?;
         }
-        self.start(&manifest, tunnel, parts.has_stdin).await
+        let pod = self.start(&manifest, tunnel, parts.has_stdin).await?;
+        self.workerds.lock().extend(workerd.map(|workerd| (pod.name().to_owned(), Arc::new(workerd))));
+        Ok(pod)
     }
 
     /// Runs a release command on the session's data, and prints its output.
@@ -261,7 +323,11 @@ impl Session {
         tunnel: LocalhostTunnel,
         has_stdin: bool,
     ) -> anyhow::Result<ProgramPod> {
-        let pod = ProgramPod::new(LocalhostTunnel { pod: self.create(manifest).await?, ..tunnel }, has_stdin);
+        let pod = ProgramPod::new(
+            LocalhostTunnel { pod: self.create(manifest).await?, ..tunnel },
+            has_stdin,
+            self.label(),
+        );
         pod.until(|state| matches!(state, PodState::Running | PodState::Ready { .. } | PodState::Exited(_)))
             .await?;
         tracing::debug!(pod = pod.name(), "started");
@@ -338,7 +404,7 @@ impl Session {
     async fn apply_queues(&self, spec: &ApplicationSpec) -> anyhow::Result<bool> {
         let wanted = self.objects.queues(spec);
         let mut obsolete = self.queues.lock().clone();
-        if !wanted.is_empty() {
+        if !wanted.is_empty() || self.settings.is_member {
             self.apply(&self.objects.service()).await?;
         }
         for queue in &wanted {
@@ -408,12 +474,22 @@ impl Session {
             _ => unreachable!("no other state is awaited"),
         };
         let ip = self.local_nodes.contains(&node).then_some(ip);
-        self.port.lead_to(Target {
+        let mut target = Target {
             pods: self.pods.clone(),
             pod: pod.name().to_owned(),
             ip,
             port: pod.port(),
-        });
+            opened: None,
+        };
+        let workerd = self.workerds.lock().get(pod.name()).cloned();
+        if let Some(workerd) = workerd {
+            workerd.start(target.clone()).await?;
+            (target.ip, target.port) = (Some(workerd.http.ip()), workerd.http.port());
+            let workerds = self.workerds.lock();
+            let replaced = workerds.values().filter(|other| !Arc::ptr_eq(other, &workerd));
+            target.opened = Some(join_all(replaced.map(|other| other.released())).map(drop).boxed().shared());
+        }
+        self.port.lead_to(target);
         let (name, port) = (&self.name, self.port.number());
         output::say(format_args!("{name} responds on http://localhost:{port}"))?;
         Ok(None)
@@ -421,12 +497,19 @@ impl Session {
 
     /// Removes all versions except `kept`. They finish the requests that they have.
     pub async fn retire_all_but(&self, kept: Option<&ProgramPod>) -> anyhow::Result<()> {
+        let is_kept = |name: &str| kept.is_some_and(|kept| kept.name() == name);
+        // They stay in the map until they have stopped, since a change of a file cancels this.
+        let workerds = self.workerds.lock().clone();
+        for (name, workerd) in workerds.iter().filter(|(name, _)| !is_kept(name)) {
+            workerd.stop().await;
+            self.workerds.lock().remove(name);
+        }
         let failure = || format!("cannot remove the old pods of {}", self.name);
         let session_pods = ListParams::default().labels(&self.objects.selector());
         for pod in self.pods.list(&session_pods).await.with_context(failure)? {
             let name = pod.name_any();
             let seconds = match PodState::of(&pod) {
-                _ if kept.is_some_and(|kept| kept.name() == name) => continue,
+                _ if is_kept(&name) => continue,
                 PodState::Deleted => continue,
                 PodState::Ready { .. } => DRAIN_SECONDS,
                 _ => GRACE_SECONDS,
@@ -441,6 +524,7 @@ impl Session {
     async fn remove(&self, hurry: &CancellationToken) -> anyhow::Result<()> {
         let (name, params) = (self.objects.name(), DeleteParams::default().grace_period(GRACE_SECONDS));
         let config_maps: Api<ConfigMap> = Api::default_namespaced(self.cluster.client.clone());
+        self.workerds.lock().clear();
         let removal = async {
             // Pods first, so that they do not write to stores that are gone.
             let session_pods = ListParams::default().labels(&self.objects.selector());

@@ -13,7 +13,7 @@ use naru_application::{
     names::{ApplicationName, Track},
     pod_template,
     queue::Queue,
-    queue_specs, service_container,
+    queue_specs, send_to, service_container,
     task::{Purpose, Task, release_timeout},
 };
 use naru_keyvalue::OWNED_STORE_PREFIX;
@@ -72,6 +72,15 @@ impl Objects {
     pub fn owned_by(owner: &ConfigMap) -> Self {
         let store = format!("{OWNED_STORE_PREFIX}{}", owner.uid().unwrap_or_default());
         Self { name: owner.name_any(), owner: owner.owner_ref(&()), store }
+    }
+
+    /// For a member in a cluster of its own. It has the names that a deployment would give it, so that the others find it.
+    pub fn of_member(owner: &ConfigMap, name: &str) -> Self {
+        Self { name: name.into(), owner: owner.owner_ref(&()), store: name.into() }
+    }
+
+    pub fn is_member(&self) -> bool {
+        self.name == self.store
     }
 
     /// The names of the session's other objects begin with it, and a dash.
@@ -178,7 +187,9 @@ impl Objects {
 
     /// The template's annotations, with the session's own stores in place of all others.
     fn annotations(&self, mut all: BTreeMap<String, String>, version: &Version) -> BTreeMap<String, String> {
-        let replaced = [KEY_VALUE_STORE, "deploy.naru.dev/"];
+        let mut replaced = vec![KEY_VALUE_STORE, "deploy.naru.dev/"];
+        // Outside the members' own cluster, these Queues are those of deployed applications.
+        replaced.extend((!self.is_member()).then_some(send_to::ANNOTATION));
         all.retain(|name, _| {
             !replaced.iter().chain(&DATA_STORE_ANNOTATIONS).any(|prefix| name.starts_with(prefix))
         });
@@ -186,8 +197,8 @@ impl Objects {
         all.insert(KEY_VALUE_STORE.into(), self.store.clone());
         all.insert(tunnel::ANNOTATION.into(), "true".into());
         let shared = version.key_value_stores.iter();
-        let shared: Vec<_> =
-            shared.map(|(label, store)| format!("{label}={}.shared.{store}", self.store)).collect();
+        let prefix = if self.is_member() { String::new() } else { format!("{}.shared.", self.store) };
+        let shared: Vec<_> = shared.map(|(label, store)| format!("{label}={prefix}{store}")).collect();
         if !shared.is_empty() {
             all.insert(KEY_VALUE_STORES.into(), shared.join(","));
         }
@@ -377,6 +388,7 @@ mod tests {
             "program": "Stateless",
             "idleTimeout": "5s",
             "keyValueStores": { "cache": "carts" },
+            "sendTo": { "mail": "live.mail" },
             "podTemplatePatch": { "metadata": { "labels": { "app": "web" }, "annotations": annotations } },
         });
         let metadata = pod(spec, &PodParts::default()).metadata;

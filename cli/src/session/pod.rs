@@ -32,6 +32,8 @@ pub struct ProgramPod {
     port: u16,
     has_stdin: bool,
     tunnel: LocalhostTunnel,
+    /// Begins each line of its log.
+    label: String,
 }
 
 /// Why a log has ended.
@@ -44,9 +46,9 @@ pub enum LogEnd {
 
 impl ProgramPod {
     /// The pod that `tunnel` belongs to.
-    pub(super) fn new(tunnel: LocalhostTunnel, has_stdin: bool) -> Self {
+    pub(super) fn new(tunnel: LocalhostTunnel, has_stdin: bool, label: String) -> Self {
         let LocalhostTunnel { pods, pod: name, program, own_port: port, .. } = tunnel.clone();
-        Self { pods, name, program, port, has_stdin, tunnel }
+        Self { pods, name, program, port, has_stdin, tunnel, label }
     }
 
     pub fn name(&self) -> &str {
@@ -118,7 +120,8 @@ impl ProgramPod {
     }
 
     async fn follow_log(&self, container: &str, is_result: bool) -> anyhow::Result<LogEnd> {
-        let (mut text, mut end) = (if is_result { LogText::new() } else { LogText::escaped() }, None);
+        let (mut text, mut end) =
+            (if is_result { LogText::new() } else { LogText::escaped().labelled(&self.label) }, None);
         loop {
             match text.print(&self.pods, &self.name, container).await? {
                 StreamEnd::NotFound => return Ok(LogEnd::Deleted),

@@ -10,6 +10,8 @@ use crate::args::{SessionArgs, Volume};
 #[derive(Debug, Clone, Default)]
 pub struct Settings {
     pub kubeconfig: Option<PathBuf>,
+    /// Whether the program is one of several members, which have a cluster of their own.
+    pub is_member: bool,
     pub local_port: Option<u16>,
     pub container_port: Option<u16>,
     /// The files that these name are read again for each version.
@@ -32,6 +34,7 @@ impl Settings {
         args.program.environment.variables()?;
         Ok(Self {
             kubeconfig: args.kubeconfig,
+            is_member: false,
             local_port: args.port.map(|ports| ports.local),
             container_port: args.port.and_then(|ports| ports.container),
             volumes: args.volume.into_iter().map(absolute).collect::<Result<_, _>>()?,

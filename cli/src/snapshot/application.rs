@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{contents::counted, source};
 use crate::{
+    application::check_objects_stopped,
     args::RestoreArgs,
     cluster::{self, Cluster},
     data::ApiService,
@@ -39,9 +40,10 @@ pub async fn restore(args: &RestoreArgs, name: &str, shutdown: &CancellationToke
     let running = shutdown.run_until_cancelled(cluster::running(args.cluster.kubeconfig.as_deref())).await;
     let cluster = running.context("interrupted")??.without_retries()?;
     let namespace = crate::environment::namespace(&cluster, &args.cluster).await?;
-    let Cluster { client, config, .. } = cluster;
     let application = ApplicationName::new(&namespace, name)
         .map_err(|reason| anyhow!("no application can have the name {name:?}: {reason}"))?;
+    check_objects_stopped(&cluster, &application).await?;
+    let Cluster { client, config, .. } = cluster;
     let target = ApiTarget { data: ApiService::new(client.clone(), &namespace), client, namespace };
     // This also fails early if the namespace or a permission is missing.
     let databases = target.databases(name).await.context("cannot list the application's databases")?;

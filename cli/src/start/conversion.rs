@@ -26,6 +26,7 @@ pub fn up(args: &UpArgs, flags: ReportedFlags) -> UpOptions {
         network: args.network.map(network_mode),
         load_balancer_range: args.load_balancer_range,
         gateway_port: args.gateway_port,
+        gateway_address: args.gateway_address,
         agent: AgentOptions {
             kubelet_dir: args.kubelet_dir.clone(),
             node_api_port: args.monitoring.node_api_port,

@@ -2,9 +2,9 @@
 //!
 //! The command can be repeated: it creates the objects that are missing, and changes only what its flags name.
 
-use std::{fmt::Debug, time::Duration};
+use std::{collections::BTreeSet, fmt::Debug, time::Duration};
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::core::v1::{LimitRange, Namespace, ResourceQuota};
 use kube::{
     Api, ResourceExt as _,
@@ -13,6 +13,7 @@ use kube::{
 };
 use naru_apimachinery::quota::{DATA_BYTES, KEY_VALUE_BYTES, OBJECT_BYTES};
 use naru_model::{quantity::Quantity, tenant};
+use naru_routing::{entrance::DOMAINS, granted_domains};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value, json};
 
@@ -27,24 +28,14 @@ const QUOTA_TIMEOUT: Duration = Duration::from_secs(30);
 const CPU_OVERCOMMIT: i64 = 8;
 /// The finished pods that a tenant may keep beside its `--pods`.
 const FINISHED_PODS: u64 = 200;
+/// How often the Namespace is written while other clients change it, too.
+const WRITE_ATTEMPTS: usize = 20;
 
-pub async fn run(client: kube::Client, args: &TenantCreateArgs) -> anyhow::Result<()> {
-    let namespace = &args.namespace;
-    let (namespaces, manifest) = (Api::<Namespace>::all(client.clone()), namespace_manifest(args));
-    let found = create_if_missing(&namespaces, manifest.clone()).await?;
-    ensure!(
-        tenant::is_tenant(found.labels()),
-        "the namespace {namespace} exists, and is no tenant's: choose another name"
-    );
-    ensure!(
-        found.metadata.deletion_timestamp.is_none(),
-        "the tenant {namespace} is being deleted: wait until it is gone"
-    );
-    let params = PatchParams::default();
-    namespaces
-        .patch(namespace, &params, &Patch::Merge(manifest))
-        .await
-        .context("cannot change the namespace")?;
+/// Returns the outcome as a sentence.
+pub async fn run(client: &kube::Client, args: &TenantCreateArgs) -> anyhow::Result<String> {
+    let (namespace, params) = (&args.namespace, PatchParams::default());
+    // First, so that nothing is created or changed if a domain is refused.
+    let found = write_namespace(&Api::all(client.clone()), args).await?;
     create_if_missing(&Api::<LimitRange>::namespaced(client.clone(), namespace), default_limits()).await?;
 
     let quotas = Api::<ResourceQuota>::namespaced(client.clone(), namespace);
@@ -58,18 +49,18 @@ pub async fn run(client: kube::Client, args: &TenantCreateArgs) -> anyhow::Resul
     let counted = tokio::time::timeout(QUOTA_TIMEOUT, await_condition(quotas, NAME, is_counted)).await;
     counted.context("the quota is not in effect yet: repeat the command")??;
 
-    let warnings = capacity::warnings(&client, namespace)
+    let warnings = capacity::warnings(client, namespace)
         .await
         .context("cannot compare the quotas with the cluster's capacity");
     for warning in warnings.unwrap_or_else(|error| vec![output::sentence(&error)]) {
         eprintln!("naru: warning: {warning}");
     }
     if tenant::is_suspended(found.labels()) {
-        return output::say(format_args!(
+        return Ok(format!(
             "the tenant {namespace} has its settings, but is suspended until `naru tenant resume {namespace}`"
         ));
     }
-    output::say(format_args!(
+    Ok(format!(
         "the tenant {namespace} is ready; `naru access grant WHO -n {namespace}` prints a kubeconfig for it"
     ))
 }
@@ -87,13 +78,47 @@ where
     stored.with_context(|| format!("cannot create the {} {name}", K::KIND))
 }
 
-fn namespace_manifest(args: &TenantCreateArgs) -> Value {
+/// Creates the tenant's Namespace, or gives it the settings of the flags, in one write.
+async fn write_namespace(api: &Api<Namespace>, args: &TenantCreateArgs) -> anyhow::Result<Namespace> {
+    let name = &args.namespace;
+    let mut found = create_if_missing(api, namespace_manifest(args, None)).await?;
+    for _ in 0..WRITE_ATTEMPTS {
+        ensure!(
+            tenant::is_tenant(found.labels()),
+            "the namespace {name} exists, and is no tenant's: choose another name"
+        );
+        ensure!(
+            found.metadata.deletion_timestamp.is_none(),
+            "the tenant {name} is being deleted: wait until it is gone"
+        );
+        let mut patch = namespace_manifest(args, Some(&found));
+        // The domains are one annotation, so a concurrent grant would be overwritten.
+        if !args.domain.is_empty() {
+            patch["metadata"]["resourceVersion"] = json!(found.resource_version());
+        }
+        match api.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await {
+            Err(kube::Error::Api(status)) if status.code == 409 => {
+                found = api.get(name).await.with_context(|| format!("cannot read the namespace {name}"))?;
+            }
+            patched => return patched.with_context(|| format!("cannot change the namespace {name}")),
+        }
+    }
+    bail!("other clients keep changing the namespace {name}: repeat the command")
+}
+
+/// The settings of the flags. The domains include those of the `stored` Namespace.
+fn namespace_manifest(args: &TenantCreateArgs, stored: Option<&Namespace>) -> Value {
     let mut metadata = json!({ "name": args.namespace, "labels": { tenant::LABEL: "true" } });
     if let Some(is_allowed) = args.allow_linux {
         metadata["labels"][tenant::ALLOW_LINUX] = is_allowed.to_string().into();
     }
     if let Some(selector) = &args.node_selector {
-        metadata["annotations"] = json!({ tenant::NODE_SELECTOR: selector });
+        metadata["annotations"][tenant::NODE_SELECTOR] = json!(selector);
+    }
+    if !args.domain.is_empty() {
+        let granted = stored.into_iter().flat_map(granted_domains);
+        let domains: BTreeSet<_> = granted.chain(args.domain.iter().cloned()).collect();
+        metadata["annotations"][DOMAINS] = Vec::from_iter(domains).join(",").into();
     }
     json!({ "metadata": metadata })
 }

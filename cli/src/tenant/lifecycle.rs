@@ -1,4 +1,5 @@
 //! `naru tenant suspend`, `resume` and `delete`. The cluster does the work; the commands wait until the nodes confirm it.
+//! Each returns its outcome as a sentence.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -35,29 +36,27 @@ enum UnconfirmedStop {
     Remaining(Vec<String>),
 }
 
-pub async fn suspend(client: &Client, name: &str) -> anyhow::Result<()> {
+pub async fn suspend(client: &Client, name: &str) -> anyhow::Result<String> {
     set_suspended(client, &find(client, name).await?, true).await?;
     confirm_stop(client, name)
         .await
         .with_context(|| format!("the tenant {name} is only partly suspended"))?;
-    output::say(format_args!(
+    Ok(format!(
         "the tenant {name} is suspended, and keeps its data; `naru tenant resume {name}` starts it again"
     ))
 }
 
-pub async fn resume(client: &Client, name: &str) -> anyhow::Result<()> {
+pub async fn resume(client: &Client, name: &str) -> anyhow::Result<String> {
     let namespace = find(client, name).await?;
     ensure!(namespace.metadata.deletion_timestamp.is_none(), "the tenant {name} is being deleted");
     if !tenant::is_suspended(namespace.labels()) {
-        return output::say(format_args!("the tenant {name} is not suspended"));
+        return Ok(format!("the tenant {name} is not suspended"));
     }
     set_suspended(client, &namespace, false).await?;
-    output::say(format_args!(
-        "the tenant {name} is resumed; `naru status -n {name}` shows when its applications are ready"
-    ))
+    Ok(format!("the tenant {name} is resumed; `naru status -n {name}` shows when its applications are ready"))
 }
 
-pub async fn delete(client: &Client, name: &str, is_confirmed: bool) -> anyhow::Result<()> {
+pub async fn delete(client: &Client, name: &str, is_confirmed: bool) -> anyhow::Result<String> {
     let namespace = find(client, name).await?;
     if !is_confirmed {
         output::confirm_deletion(&format!("the tenant {name} with all its applications and data"))?;
@@ -83,7 +82,7 @@ pub async fn delete(client: &Client, name: &str, is_confirmed: bool) -> anyhow::
         );
         sleep(BACKOFF.max).await;
     }
-    output::say(format_args!("deleted the tenant {name}"))
+    Ok(format!("deleted the tenant {name}"))
 }
 
 /// The suspended tenants, among one namespace or all, as far as the user may know. A tenant's own users learn it from the
@@ -104,7 +103,7 @@ pub fn suspension_notice(name: &str) -> String {
     format!("the tenant {name} is suspended, so no pod starts until `naru tenant resume {name}`")
 }
 
-async fn find(client: &Client, name: &str) -> anyhow::Result<Namespace> {
+pub(super) async fn find(client: &Client, name: &str) -> anyhow::Result<Namespace> {
     let api = Api::<Namespace>::all(client.clone());
     let found =
         retry(|| api.get_opt(name)).await.with_context(|| format!("cannot read the namespace {name}"))?;

@@ -11,9 +11,10 @@ use naru_model::{
     quantity::Quantity,
     tenant,
 };
+use naru_routing::granted_domains;
 use serde_json::{Value, json};
 
-use crate::{args::OutputFormat, output};
+use crate::{args::OutputFormat, output, retry::retry};
 
 /// A tenant's namespace, and its ResourceQuotas taken together.
 pub struct Tenant {
@@ -79,13 +80,15 @@ impl Tenant {
         ]
     }
 
-    fn to_json(&self) -> Value {
+    /// The fields are documented in docs/concepts/tenants.md. Programs rely on them.
+    pub fn to_json(&self) -> Value {
         let texts = |amounts: &Resources| -> BTreeMap<String, String> {
             amounts.iter().map(|(resource, amount)| (resource.clone(), amount.to_string())).collect()
         };
         json!({
             "name": self.namespace.name_any(),
             "status": self.status(),
+            "domains": granted_domains(&self.namespace).collect::<Vec<_>>(),
             "allowLinux": tenant::allows_linux(self.namespace.labels()),
             "nodeSelector": self.node_selector(),
             "hard": texts(&self.hard),
@@ -122,6 +125,12 @@ pub async fn run(client: &Client, format: OutputFormat) -> anyhow::Result<()> {
         OutputFormat::Json => format!("{:#}", tenants.iter().map(Tenant::to_json).collect::<Value>()),
         OutputFormat::Table => output::table(header, tenants.iter().map(Tenant::row)),
     })
+}
+
+pub async fn read(client: &Client, name: &str) -> anyhow::Result<Tenant> {
+    let namespaces = Api::<Namespace>::all(client.clone());
+    let (quotas, all) = (Api::<ResourceQuota>::namespaced(client.clone(), name), ListParams::default());
+    Ok(Tenant::new(retry(|| namespaces.get(name)).await?, &retry(|| quotas.list(&all)).await?.items))
 }
 
 /// All tenants, by name.

@@ -21,6 +21,7 @@ const FIELDS = new Map([
   ['migrations', 'migrations'],
   ['release', 'release command'],
   ['keyValueStores', 'key-value stores'],
+  ['sendTo', 'queues to send to'],
   ['podTemplatePatch', 'pod template'],
 ]);
 

@@ -9,6 +9,12 @@ pub const MEMBER_LEVELS: &str = "naru-member-levels";
 pub const API_LEVEL: u32 = 1;
 /// The level that has the finalizer of Applications, and the state `Reverted` in their history.
 pub const APPLICATION_DECISIONS: u32 = 1;
+/// The level whose controller follows the field `workerd` of an Application.
+pub const WORKERD: u32 = 1;
+/// The level whose controller follows paths in the `hosts` of an Application, `redirectHosts`, `logins` and `compress`.
+pub const FRONT_DOOR: u32 = 1;
+/// The level whose controller follows the field `sendTo` of an Application.
+pub const SEND_TO: u32 = 1;
 
 pub fn levels_key() -> Key {
     Key::new("configmaps", "kube-system", MEMBER_LEVELS)

@@ -20,6 +20,7 @@ pub mod api;
 mod client; // The control plane's own requests.
 mod client_metrics;
 pub mod deliveries;
+pub mod deployer; // Runs `naru deploy` for an upload.
 pub mod fairness;
 pub mod images;
 mod node_client; // Requests to node agents.
@@ -32,6 +33,7 @@ mod telemetry; // Merges what nodes have recorded.
 #[cfg(test)]
 mod testing;
 mod upstream; // Connections to other servers.
+pub mod usage; // The ledger of what tenants have used.
 pub mod volumes; // Exports, imports, moves and backups of applications' volumes.
 
 pub use admission::pod_security::baseline_violations;

@@ -82,6 +82,7 @@ pub async fn open(kubeconfig: &Path) -> anyhow::Result<Cluster> {
 }
 
 /// A reachable cluster.
+#[derive(Clone)]
 pub struct Cluster {
     pub client: kube::Client,
     /// Its URL is that of the member that responded first. A client that is made from it does not fail over.

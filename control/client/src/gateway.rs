@@ -119,7 +119,8 @@ pub fn avoid_closed_ports(urls: &mut [&mut String], closed: &[ClosedPort]) {
                     output::printable(url, &[])
                 );
             }
-            **url = format!("{url}:{node_port}");
+            let path = url.match_indices('/').nth(2).map_or(url.len(), |(slash, _)| slash);
+            url.insert_str(path, &format!(":{node_port}"));
         }
     }
 }
@@ -152,6 +153,7 @@ mod tests {
         };
         assert_eq!(check("http://shop.org", 80), "http://shop.org:30001");
         assert_eq!(check("https://shop.org", 443), "https://shop.org:30001");
+        assert_eq!(check("https://shop.org/api", 443), "https://shop.org:30001/api");
         assert_eq!(check("https://shop.org", 80), "https://shop.org");
         assert_eq!(check("http://shop.org:8800", 80), "http://shop.org:8800");
     }

@@ -40,7 +40,7 @@ pub fn notes(objects: &NamespaceObjects, name: &ApplicationName, application: &A
             "it does not use the claim {claim_name}: `kubectl delete pvc {claim_name} -n {}` deletes that",
             name.namespace
         );
-        return claim.map(|_| unused).into_iter().collect();
+        return claim.filter(|_| !is_mounted(objects, &claim_name)).map(|_| unused).into_iter().collect();
     };
     let backup = match (&storage.backup, claim.and_then(|claim| BackupStatus::of(claim).newest)) {
         (None, _) => "not in snapshots; add [backup] to naru.toml, or use `naru volume export`".into(),
@@ -92,6 +92,15 @@ pub fn stopped_for(objects: &NamespaceObjects, name: &ApplicationName) -> Option
 pub fn find<'a>(objects: &'a NamespaceObjects, name: &ApplicationName) -> Option<&'a PersistentVolumeClaim> {
     let claim_name = name.data_name();
     objects.claims.iter().find(|claim| claim.name() == claim_name)
+}
+
+/// Whether any pod has the claim as a volume, as that of an earlier version may.
+fn is_mounted(objects: &NamespaceObjects, claim_name: &str) -> bool {
+    let volumes =
+        objects.pods.iter().flat_map(|pod| &pod.spec).flat_map(|spec| spec.volumes.iter().flatten());
+    volumes
+        .filter_map(|volume| volume.persistent_volume_claim.as_ref())
+        .any(|source| source.claim_name == claim_name)
 }
 
 /// Whether the node does not respond, or does not take a pod that can run nowhere else. Tenants cannot read nodes.
@@ -156,5 +165,17 @@ mod tests {
             notes.concat().starts_with("its data in /.naru/sqlite is in the claim web-data"),
             "{notes:?}"
         );
+    }
+
+    #[test]
+    fn a_claim_that_a_pod_mounts_is_not_called_unused() {
+        let volume = json!({ "name": "data", "persistentVolumeClaim": { "claimName": "web-data" } });
+        let objects = NamespaceObjects {
+            claims: vec![from_value(json!({ "metadata": { "name": "web-data" } })).unwrap()],
+            pods: vec![from_value(json!({ "spec": { "containers": [], "volumes": [volume] } })).unwrap()],
+            ..NamespaceObjects::default()
+        };
+        let web = Application::new("shop", "web", from_value(json!({})).unwrap());
+        assert_eq!(notes(&objects, &ApplicationName::new("shop", "web").unwrap(), &web).concat(), "");
     }
 }

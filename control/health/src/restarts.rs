@@ -3,6 +3,7 @@
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Pod};
 use naru_application::{is_failure, last_service_exit};
+use naru_model::duration::human;
 
 /// The time for which an exit matters. A run that was longer is not part of a crash loop, as for a node's back-off.
 const RECENT: SignedDuration = SignedDuration::from_mins(10);
@@ -10,6 +11,7 @@ const LOOP_RESTARTS: i32 = 3;
 const LOOP_MARGIN: SignedDuration = SignedDuration::from_secs(10);
 /// The exit codes that a reboot of the host causes, too.
 const SHUTDOWN_CODES: [i32; 3] = [0, 137, 143];
+const OOM_KILLED: &str = "OOMKilled";
 
 pub fn count(pod: &Pod) -> i64 {
     containers(pod).map(|container| i64::from(container.restart_count)).sum()
@@ -21,10 +23,27 @@ pub fn recent_service_exit(pod: &Pod, now: Timestamp) -> Option<String> {
     is_failure(pod).filter(|_| is_recent).map(|cause| format!("{cause}; it was started again"))
 }
 
+/// A warning about the latest container whose last exit was for lack of memory.
+pub fn out_of_memory(pods: &[&Pod], now: Timestamp) -> Option<String> {
+    let states = pods
+        .iter()
+        .copied()
+        .flat_map(containers)
+        .flat_map(|container| container.state.iter().chain(&container.last_state));
+    let kills = states
+        .filter_map(|state| state.terminated.as_ref())
+        .filter(|exit| exit.reason.as_deref() == Some(OOM_KILLED));
+    let latest = kills.filter_map(|exit| Some(exit.finished_at.as_ref()?.0)).max()?;
+    Some(format!(
+        "{} ago: it ran out of memory, and was killed: raise limits.memory in naru.toml, or deploy with --memory",
+        human(now.duration_since(latest).max(SignedDuration::ZERO))
+    ))
+}
+
 /// The last exit of a container that is ready between its crashes.
 pub fn crash_loop(pod: &Pod, now: Timestamp) -> Option<String> {
     let is_crash = |exit: &ContainerStateTerminated| {
-        !SHUTDOWN_CODES.contains(&exit.exit_code) || exit.reason.as_deref() == Some("OOMKilled")
+        !SHUTDOWN_CODES.contains(&exit.exit_code) || exit.reason.as_deref() == Some(OOM_KILLED)
     };
     let container = containers(pod).find(|container| repeated_exit(container, now).is_some_and(is_crash))?;
     Some(format!("{}; it has been restarted {} times", is_failure(pod)?, container.restart_count))

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use jiff::Timestamp;
 use k8s_openapi::api::{apps::v1::Deployment, core::v1::Pod};
 use naru_application::{
     Application,
     conditions::{CERTIFICATE_READY, READY, STOPPED, UNAVAILABLE, VERSION_FAILED, WRITE_FAILED},
     is_failure,
     names::{ApplicationName, CONTAINER, Track},
-    scales_to_zero,
+    scales_to_zero, secrets,
 };
 use naru_model::{
     Object as _,
@@ -44,7 +45,7 @@ pub struct TrackStatus {
     /// The reason for which the spec is not in place, such as a version that has failed.
     pub rollout_problem: Option<String>,
     pub certificate_problem: Option<String>,
-    /// Recent failures of calls to databases and brokers, and files outside volumes.
+    /// Recent failures of calls to databases and brokers, files outside volumes, and a lack of memory.
     pub warnings: Vec<String>,
     /// The node whose disk has the only copy of the application's claim.
     pub local_volume_node: Option<String>,
@@ -186,9 +187,12 @@ fn observe(
         format!("{errors} of its last {requests} requests have failed: see `naru logs {}`", name.arguments())
     });
     let subscription_failure = traffic.and_then(|traffic| traffic.subscription_failure.clone());
-    let pod_problem = subscription_failure
-        .or_else(|| waiting_reason(deployment, &pods))
+    let problem = waiting_reason(deployment, &pods)
         .or_else(|| pods.iter().find_map(|pod| restarts::crash_loop(pod, objects.read_at)));
+    // While pods with the old secrets serve, a problem of their replacements is no outage.
+    let is_served = pods.iter().any(|pod| serves_with_old_secrets(pod, deployment, objects.read_at));
+    let (pod_problem, replacement_problem) =
+        if is_served { (subscription_failure, problem) } else { (subscription_failure.or(problem), None) };
     let fails_requests = silent_nodes.is_empty() && pod_problem.is_none() && failed_requests.is_some();
     let (state, problem) = if !silent_nodes.is_empty() {
         let problem =
@@ -196,8 +200,8 @@ fn observe(
         (if ready_replicas > 0 { "degraded" } else { "failing" }, Some(problem))
     } else if let Some(problem) = pod_problem.or(failed_requests) {
         ("failing", Some(problem))
-    } else if let Some(problem) =
-        pods.iter().find_map(|pod| restarts::recent_service_exit(pod, objects.read_at))
+    } else if let Some(problem) = replacement_problem
+        .or_else(|| pods.iter().find_map(|pod| restarts::recent_service_exit(pod, objects.read_at)))
     {
         ("degraded", Some(problem))
     } else if replicas == 0 {
@@ -211,18 +215,15 @@ fn observe(
     };
     let mut containers = deployment.spec.template.spec.iter().flat_map(|pod| &pod.containers);
     let image = containers.find(|container| container.name == CONTAINER).and_then(|main| main.image.clone());
+    let mut warnings =
+        warnings::recent(&objects.warnings, &name.name, &pods, claim::find(objects, name), objects.read_at);
+    warnings.extend(restarts::out_of_memory(&pods, objects.read_at));
     TrackStatus {
         problem,
         fails_requests,
         may_exit_again: pods.iter().any(|pod| restarts::may_exit_again(pod, objects.read_at)),
         restarts: pods.iter().copied().map(restarts::count).sum(),
-        warnings: warnings::recent(
-            &objects.warnings,
-            &name.name,
-            &pods,
-            claim::find(objects, name),
-            objects.read_at,
-        ),
+        warnings,
         ready_replicas,
         replicas,
         requests: intervals.iter().map(|interval| interval.requests).sum(),
@@ -232,6 +233,13 @@ fn observe(
         image: image.unwrap_or_default(),
         ..TrackStatus::new(name, track, state)
     }
+}
+
+fn serves_with_old_secrets(pod: &Pod, deployment: &Deployment, now: Timestamp) -> bool {
+    let hash = pod.metadata.annotations.as_ref().and_then(|all| all.get(secrets::HASH));
+    hash.map(String::as_str) != secrets::hash_in(&deployment.spec.template)
+        && is_ready(pod)
+        && restarts::crash_loop(pod, now).is_none()
 }
 
 /// The number of ready pods, and the nodes of those that may be gone. The API counts these as ready until their node has
@@ -318,6 +326,18 @@ pub(crate) mod tests {
     }
 
     #[test]
+    fn an_application_is_degraded_while_a_pod_with_the_old_secrets_serves() {
+        let mut objects = objects(json!({}), json!({}), &[]);
+        let hash = json!({ "annotations": { secrets::HASH: "new" } });
+        objects.deployments[0].spec.template.metadata = Some(typed(hash));
+        let unschedulable = json!({ "type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "no node" });
+        objects.pods[1].status = Some(typed(json!({ "conditions": [unschedulable] })));
+        assert_eq!(summary(rows(&objects).remove(0)), "degraded 1/2 no node");
+        objects.pods.remove(0);
+        assert_eq!(summary(rows(&objects).remove(0)), "failing 0/2 no node");
+    }
+
+    #[test]
     fn ready_pods_whose_requests_fail_are_not_running() {
         let interval = json!({ "start": 0, "requests": 4, "errors": 3, "coldStarts": 0, "durations": [] });
         assert_eq!(
@@ -338,5 +358,23 @@ pub(crate) mod tests {
             ("running", Some(1), Some("text"))
         );
         assert!(row.rollout_problem.unwrap().starts_with("text: deploy a fix"));
+    }
+
+    #[test]
+    fn a_restart_for_lack_of_memory_is_explained() {
+        let check = |reason: &str| {
+            let mut objects = objects(json!({}), json!({}), &[]);
+            objects.read_at = "2027-01-01T00:00:30Z".parse().unwrap();
+            let exit = json!({ "exitCode": 137, "reason": reason, "finishedAt": "2027-01-01T00:00:00Z" });
+            let main = json!({ "name": "main", "restartCount": 1, "lastState": { "terminated": exit } });
+            objects.pods[0].status.as_mut().unwrap().container_statuses = Some(vec![typed(main)]);
+            rows(&objects)[0].warnings.concat()
+        };
+        let warning = check("OOMKilled");
+        assert!(
+            warning.starts_with("30s ago: it ran out of memory") && warning.contains("--memory"),
+            "{warning}"
+        );
+        assert_eq!(check("Error"), "");
     }
 }

@@ -95,6 +95,8 @@ impl Duties {
         section.keep_endless("data usage", move || data.clone().follow_objects(reporter.clone()));
         let reporter = client.clone();
         section.keep_endless("object usage", move || report_object_bytes(reporter.clone()));
+        let usage = self.alerts.state.usage_collector(client.store().clone());
+        section.keep_endless("tenants' usage", move || usage.clone().run());
         let images = self.images.clone();
         section.keep_endless("unused images", move || Collector::new(images.clone()).run());
         section.keep_endless("the cluster's first objects", move || {

@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     children::{RuntimeSpec, ensure_runtime, keep_runtime},
     data_lock::lock,
-    formats, host_addresses, identity_files, join, kubelet_dir,
+    distribution, formats, host_addresses, identity_files, join, kubelet_dir,
     leftovers::{self, HostRecord},
     node_credentials::NodeCredentials,
     node_dir,
@@ -134,7 +134,7 @@ async fn serve(
     saved_settings.save();
     let supervisor = Supervisor::default();
     let ingresses = addresses.on_host.is_some() && options.agent.has_host_ingress;
-    settings.published = PublishedGateways { default_gateway: true, ingresses };
+    settings.published = PublishedGateways { default_gateway: true, ingresses, address: None };
     if let Some(address) = addresses.on_host.filter(|_| !addresses.has_other_hosts) {
         settings.more_node_port_addresses = host_addresses::follow(address, &supervisor).await?;
     }
@@ -196,16 +196,22 @@ async fn stop_pods_with_host(pods: PodShutdown, period: Duration, is_down: bool)
 /// server, and the address of the Service `kubernetes`.
 ///
 /// # Errors
-/// The cluster rejects the node's credentials.
+/// The cluster is not Naru, or rejects the node's credentials.
 async fn wait_for_cluster(credentials: &NodeCredentials) -> anyhow::Result<(kube::Config, String)> {
     let (mut failures, mut last_reason, mut may_replace) = (0, String::new(), credentials.can_bootstrap());
     loop {
         let config = credentials.config().await?;
         let client =
             Client::try_from(config.clone()).context("cannot create a client from the kubeconfig")?;
-        let services: Api<Service> = Api::namespaced(client, "default");
-        let reason = match tokio::time::timeout(CONTACT_TIMEOUT, services.get("kubernetes")).await {
+        let contact = async {
+            if let Some(other) = distribution::find_other(&config, &client).await? {
+                return Ok(Err(other));
+            }
+            Api::<Service>::namespaced(client, "default").get("kubernetes").await.map(Ok)
+        };
+        let reason = match tokio::time::timeout(CONTACT_TIMEOUT, contact).await {
             Ok(Ok(service)) => {
+                let service = service?;
                 return Ok((config, service.spec.and_then(|spec| spec.cluster_ip).unwrap_or_default()));
             }
             Ok(Err(kube::Error::Api(status))) if status.code == 401 && may_replace => {

@@ -59,7 +59,7 @@ pub struct NodeCredentials {
     key: Option<ClientKey>,
     /// The file with the credentials in use.
     kubeconfig: PathBuf,
-    /// `None` if the cluster is not Naru: its servers' own addresses and names may not be meant for nodes.
+    /// `None` behind a load balancer with another certificate, since the node then does not trust the servers themselves.
     servers: Option<ApiServers>,
     current: Mutex<LoadedKubeconfig>,
     pub renewal_errors: Arc<AtomicU64>,

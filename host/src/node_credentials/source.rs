@@ -14,7 +14,7 @@ use super::{
     files::{LoadedKubeconfig, leaf, load, read_config, store},
     request::{refuse_taken_name, request, user_of},
 };
-use crate::join::Invitation;
+use crate::{distribution, join::Invitation};
 
 /// Where a node gets its credentials.
 pub enum CredentialSource {
@@ -112,7 +112,13 @@ impl CredentialSource {
             }
             _ => bail!("{node} has no valid certificate: join with --token, from `naru token create`"),
         };
-        let identity = request(&Client::try_from(config.clone())?, node, key).await?;
+        let client = Client::try_from(config.clone())?;
+        // Another cluster would keep the request, and might issue a node's certificate that nobody uses.
+        let other = distribution::find_other(&config, &client).await;
+        if let Some(other) = other.context("cannot request a certificate for the node")? {
+            bail!(other);
+        }
+        let identity = request(&client, node, key).await?;
         store(kubeconfig, &config, node, &identity)
     }
 }

@@ -1,6 +1,9 @@
 //! The options of `naru up`.
 
-use std::{net::SocketAddr, path::PathBuf};
+use std::{
+    net::{IpAddr, SocketAddr},
+    path::PathBuf,
+};
 
 use ipnet::Ipv4Net;
 
@@ -15,6 +18,8 @@ pub struct UpOptions {
     pub network: Option<NetworkMode>,
     pub load_balancer_range: Option<Ipv4Net>,
     pub gateway_port: Option<u16>,
+    /// Where the default Gateway listens besides localhost, in network mode `loopback`.
+    pub gateway_address: Option<IpAddr>,
     /// The options of each node.
     pub agent: AgentOptions,
     pub api: ApiOptions,

@@ -33,7 +33,7 @@ use crate::{
     children::Runtime,
     contact::Contact,
     data_lock::lock,
-    entrance, formats,
+    entrance, formats, gateway_address,
     gateway_port::GatewayPort,
     host_addresses, inherited,
     kubelet_dir::{self, KubeletDir},
@@ -93,6 +93,7 @@ impl Running {
         let mut claim = loopback::claim(data_dir, &others, options.network, default_mode)?;
         claim.load_balancer_range = options.load_balancer_range.unwrap_or(claim.load_balancer_range);
         entrance::check(&options.api.entrance, claim.block, options.agent.has_host_ingress)?;
+        options.gateway_address.map(|address| gateway_address::check(address, claim.block)).transpose()?;
         // For a later `naru server`.
         inherited::mask_size(data_dir, saved_settings, None)?;
         let nodes: Vec<NodePlan> =
@@ -124,7 +125,8 @@ impl Running {
             // After a crash, the earlier runtime has the port until the new one replaces it.
             self.runtimes[0].1.wait_for_socket().await?;
         }
-        let gateway_port = Arc::new(GatewayPort::open(data_dir, others, claim.block, options.gateway_port)?);
+        let (port, address) = (options.gateway_port, options.gateway_address);
+        let gateway_port = Arc::new(GatewayPort::open(data_dir, others, claim.block, port, address)?);
         let cidr_prefix = Block::node_cidr_prefix(options.nodes);
         let node_settings = NodeSettings { cidr_prefix, grace: None, gateway_port: Some(gateway_port) };
         let member = Member::start(data_dir, claim, contact, node_settings, api, saved_settings).await?;
@@ -163,7 +165,8 @@ impl Running {
             if index == 0 {
                 settings.more_node_port_addresses = host_addresses.clone();
                 let ingresses = self.network.is_some() && options.agent.has_host_ingress;
-                settings.published = PublishedGateways { default_gateway: true, ingresses };
+                settings.published =
+                    PublishedGateways { default_gateway: true, ingresses, address: options.gateway_address };
             }
             let (_, runtime) = &mut self.runtimes[index as usize];
             runtime.wait_for_socket().await?;
@@ -184,7 +187,13 @@ impl Running {
         if let Some(error) = error {
             text = format!("{text}\n{error}");
         }
-        if let Some(advice) = entrance::dns_advice(&member.plane, member.claim.block, &[]).await {
+        let advice = match options.gateway_address {
+            Some(address) => {
+                Some(gateway_address::advice(address, member.plane.entrance().domain.as_deref()))
+            }
+            None => entrance::dns_advice(&member.plane, member.claim.block, &[]).await,
+        };
+        if let Some(advice) = advice {
             text = format!("{text}\n{advice}");
         }
         if let Some(warning) = resumed::wait_for_applications(member.plane.client().store(), &client).await {

@@ -1,7 +1,9 @@
 // Evaluates the application's bundle, and gives it the host's interfaces.
 
 import conditions from "naru:blobstore/conditions@0.1.0";
+import listing from "naru:blobstore/listing@0.1.0";
 import store from "naru:keyvalue/store@0.1.0";
+import rateLimits from "naru:rate-limit/counters@0.1.0";
 import sqlite from "naru:sqlite/database@0.1.0";
 import blobstore from "wasi:blobstore/blobstore@0.2.0-draft";
 import container from "wasi:blobstore/container@0.2.0-draft";
@@ -55,7 +57,8 @@ export async function loadApplication() {
   globalThis[Symbol.for("naru.host")] = {
     keyValue,
     sqlite,
-    blobstore: { blobstore, conditions, container, types },
+    blobstore: { blobstore, conditions, container, listing, types },
+    rateLimits,
     fetchInternal,
     serve,
     sockets: { connect, requireLogin, requireTls },

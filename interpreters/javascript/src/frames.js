@@ -22,6 +22,8 @@ export const parseClose = (payload) => ({
   reason: decodeValidUtf8(payload.subarray(2)),
 });
 
+export const isLoss = ({ kind, payload }) => kind === CLOSE && parseClose(payload).code === CONNECTION_LOST;
+
 function header({ kind, payload: { length } }) {
   if (length < 126) return Uint8Array.of(kind, length);
   if (length < 0x10000) return Uint8Array.of(kind, 126, length >> 8, length);

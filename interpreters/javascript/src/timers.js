@@ -27,6 +27,8 @@ let caller;
 let wait;
 let origin;
 let keepsAll = false;
+/** The callbacks of `afterRequest`. */
+const cleanups = new Set();
 
 export const performance = {
   timeOrigin: 0,
@@ -53,9 +55,21 @@ export function beginRequest() {
 export function endRequest(request) {
   requests.delete(request);
   if (requests.size === 0) cancelWait();
-  if (timers.size === 0 || keepsAll) return;
+  if (cleanups.size === 0 && (timers.size === 0 || keepsAll)) return;
   const oldest = oldestRequest();
-  for (const timer of timers.values()) if (timer.lastRequest < oldest || timer.owner === request) timers.delete(timer.id);
+  const isOrphan = (entry) => entry.lastRequest < oldest || entry.owner === request;
+  for (const cleanup of cleanups) if (isOrphan(cleanup) && cleanups.delete(cleanup)) cleanup.callback();
+  if (!keepsAll) for (const timer of timers.values()) if (isOrphan(timer)) timers.delete(timer.id);
+}
+
+/** The number of the request whose code is running, if that is known. */
+export const callingRequest = () => caller;
+
+/** Calls `callback` when a timer that was set now would end with its request. The returned function cancels that. */
+export function afterRequest(callback) {
+  const cleanup = { callback, lastRequest, owner: caller };
+  cleanups.add(cleanup);
+  return () => cleanups.delete(cleanup);
 }
 
 /** Calls `callback`, whose timers end with `request`. */

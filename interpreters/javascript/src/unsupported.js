@@ -3,7 +3,7 @@
 import outlines from "generated:node-exports";
 
 export const unsupported = (name) =>
-  new DOMException(`${name} is not supported by Naru's JavaScript interpreter`, "NotSupportedError");
+  new DOMException(`${name} is not supported by Naru's JavaScript interpreter: try \`engine = "workerd"\` in naru.toml`, "NotSupportedError");
 
 /** A function or constructor that throws. */
 export const missing = (name) =>

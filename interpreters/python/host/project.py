@@ -3,11 +3,13 @@
 BUILD_DIR has a copy of the project in `app`. It gets `packages`, and bytecode in both; or the file `refusal` or `native`.
 """
 
+import hashlib
 import json
 import os
 import shutil
 import sys
 import threading
+import time
 from pathlib import Path
 
 from interpreter import ROOT, TOOLS
@@ -22,6 +24,8 @@ from sandbox import ClusterNeeded, Sandbox
 
 # An application may wait for ever for a server that the build cannot reach.
 IMPORT_TIMEOUT_SECONDS = 30
+# The finding that packages need Linux is reused for this long. It may come from an index that was down, or from an old release.
+NATIVE_SECONDS = 3600
 
 
 def warn(message):
@@ -35,15 +39,20 @@ def update_packages(sandbox, target):
     if is_cacheable and target.is_dir() and record.is_file() and record.read_text() == inputs:
         return
     native = target.with_name("native.json")
-    if is_cacheable and native.is_file() and (reason := json.loads(native.read_text()).get(inputs)):
+    # The user's remedy may be another index.
+    native_key = json.dumps([inputs, sorted(item for item in os.environ.items() if item[0].startswith("PIP_"))])
+    native_key = hashlib.sha256(native_key.encode()).hexdigest()
+    is_recent = is_cacheable and native.is_file() and 0 <= time.time() - native.stat().st_mtime < NATIVE_SECONDS
+    if is_recent and (reason := json.loads(native.read_text()).get(native_key)):
         raise NeedsLinuxError(reason)
+    native.unlink(missing_ok=True)
     record.unlink(missing_ok=True)
     shutil.rmtree(target, ignore_errors=True)
     target.mkdir()
     try:
         install_for_interpreter(requirements, target)
     except NeedsLinuxError as error:
-        native.write_text(json.dumps({inputs: str(error)}))
+        native.write_text(json.dumps({native_key: str(error)}))
         shutil.rmtree(target)
         raise
     # Packages have files with errors that are never imported, such as templates.

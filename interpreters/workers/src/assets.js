@@ -14,6 +14,7 @@ const FORWARDED = [
   "if-unmodified-since",
   "range",
   "sec-fetch-mode",
+  "upgrade-insecure-requests",
 ];
 
 export const assets = {

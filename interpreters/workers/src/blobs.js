@@ -13,6 +13,8 @@ const REVISION_BYTES = 64;
 /** An MD5 in hexadecimal digits. */
 const DIGEST_BYTES = 32;
 const PIECE_BYTES = 1 << 20;
+/** The names on a full page of the host's listing. */
+const PAGE_NAMES = 1000;
 /** A segment that the host refuses, or the escaped form of one. */
 const SPECIAL_SEGMENT = /^%*\.{0,2}$/;
 /** Begins a segment that is percent-encoded, because the host refuses control characters. */
@@ -112,6 +114,26 @@ export class Blobs {
       }
     } finally {
       drop(listing);
+    }
+  }
+
+  /**
+   * Yields the names that begin with `prefix` and follow `after`, sorted. Only for keys that need no escaping.
+   * @param {string} prefix ASCII.
+   * @param {string} after
+   * @returns {Generator<string>}
+   */
+  *namesWithPrefix(prefix, after) {
+    const container = this.#existing();
+    const before = prefix && `${prefix.slice(0, -1)}${String.fromCharCode(prefix.charCodeAt(prefix.length - 1) - 1)}\u{10ffff}`;
+    for (let start = after > before ? after : before; container; ) {
+      const names = callHost("R2 list", () => host().blobstore.listing.namesAfter(container, start));
+      for (const name of names) {
+        if (!name.startsWith(prefix)) return;
+        yield name;
+      }
+      if (names.length < PAGE_NAMES) return;
+      start = names.at(-1);
     }
   }
 

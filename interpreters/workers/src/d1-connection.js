@@ -29,10 +29,15 @@ export function d1Error(reason, kind = "D1_ERROR", subject = "") {
 export class Connector {
   #label;
   /** D1 has one connection, so `last_insert_rowid()` knows the inserts of earlier calls. This is the instance's last. */
-  #lastRowId = 0n;
+  #lastRowId;
 
-  constructor(label) {
+  constructor(label, lastRowId = 0n) {
     this.#label = label;
+    this.#lastRowId = lastRowId;
+  }
+
+  get lastRowId() {
+    return this.#lastRowId;
   }
 
   /** Runs `{ statement, params }` atomically. Returns `columns`, `rows` as arrays, and `meta`, for each that has SQL. */

@@ -94,7 +94,7 @@ class D1PreparedStatement {
   }
 }
 
-function toResult({ columns, rows, meta }) {
+export function toResult({ columns, rows, meta }) {
   return { success: true, meta, results: rows.map((row) => rowObject(columns, row)) };
 }
 

@@ -8,6 +8,7 @@ import { hyperdrive } from "./hyperdrive.js";
 import { KVNamespace } from "./kv.js";
 import { Queue } from "./queue.js";
 import { R2Bucket } from "./r2.js";
+import { RateLimit } from "./rate-limit.js";
 
 const BINDINGS = {
   assets: () => assets,
@@ -16,6 +17,7 @@ const BINDINGS = {
   kv: ({ target }) => new KVNamespace(target),
   queue: ({ target, delay }) => new Queue(target, delay),
   r2: ({ target }) => new R2Bucket(target),
+  ratelimit: ({ target, rate }) => new RateLimit(target, rate),
   service: createService,
   version: (_, variables, config) => versionMetadata(variables.HOSTNAME ?? "", config.buildTime),
 };

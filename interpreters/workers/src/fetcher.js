@@ -1,6 +1,6 @@
 // The bindings that have `fetch`: https://developers.cloudflare.com/workers/runtime-apis/bindings/service-bindings/http/
 
-import { unsupported } from "./host.js";
+import { host, unsupported } from "./host.js";
 
 const MAX_REDIRECTS = 20;
 const REDIRECT_STATUSES = [301, 302, 303, 307, 308];
@@ -34,13 +34,13 @@ export function createService({ name, target }) {
 /** The request is addressed to the Service. From its headers, the callee's interpreter restores the caller's URL. */
 async function callApplication(name, target, request) {
   const address = withOrigin(`http://${target}`, request.url);
-  const { protocol, host } = new URL(request.url);
-  if (request.headers.has("upgrade")) throw unsupported(`env.${name}.fetch with the header Upgrade`);
+  const url = new URL(request.url);
   request.headers.set("naru-service-binding", target);
-  request.headers.set("x-forwarded-host", host);
-  request.headers.set("x-forwarded-proto", protocol.slice(0, -1));
+  request.headers.set("x-forwarded-host", url.host);
+  request.headers.set("x-forwarded-proto", url.protocol.slice(0, -1));
   try {
-    return await fetch(address, request);
+    // The global `fetch` opens no WebSockets.
+    return await (request.headers.has("upgrade") ? host().fetchInternal : fetch)(address, request);
   } catch (cause) {
     if (request.signal.aborted) throw cause;
     throw new TypeError(`env.${name}.fetch cannot reach the application ${target}: ${cause.message}`, { cause });

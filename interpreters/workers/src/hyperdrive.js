@@ -19,6 +19,11 @@ function parse(text) {
   }
 }
 
+/** @param {string} address */
+export function requiresTls(address) {
+  return REQUIRES_TLS.test(address);
+}
+
 /** Throws without a valid `address`, so that the version does not become ready. */
 export function hyperdrive(name, address) {
   const parts = parse(address);
@@ -30,7 +35,7 @@ export function hyperdrive(name, address) {
   }
   const { sockets } = host();
   sockets.requireLogin(name);
-  if (REQUIRES_TLS.test(address)) sockets.requireTls(parts.host, parts.port, name);
+  if (requiresTls(address)) sockets.requireTls(parts.host, parts.port, name);
   const connect = () => sockets.connect({ hostname: parts.host, port: parts.port }, { secureTransport: "starttls" });
   return { ...parts, connectionString: address, connect };
 }

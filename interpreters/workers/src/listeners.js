@@ -28,7 +28,7 @@ Object.assign(globalThis, env, {
 });
 
 async function dispatch(type, listeners, { type: _type, ...members }, context) {
-  const event = Object.assign(new Event(type), members, context);
+  const event = Object.assign(new Event(type), members, methodsOf(context));
   await Promise.all([...listeners].map((listener) => notify(listener, event)));
 }
 
@@ -38,7 +38,7 @@ function dispatchFetch(type, listeners, request, context) {
     if (response) throw new DOMException("respondWith has been called already", "InvalidStateError");
     response = Promise.resolve(value);
   };
-  const event = Object.assign(new Event(type), { request, respondWith }, context);
+  const event = Object.assign(new Event(type), { request, respondWith }, methodsOf(context));
   for (const listener of listeners) {
     context.waitUntil(notify(listener, event));
     if (response) return response;
@@ -46,6 +46,13 @@ function dispatchFetch(type, listeners, request, context) {
   throw new TypeError(
     "no fetch listener has called respondWith, and Naru has no origin server to fall back on",
   );
+}
+
+function methodsOf(context) {
+  return {
+    waitUntil: (promise) => context.waitUntil(promise),
+    passThroughOnException: () => context.passThroughOnException(),
+  };
 }
 
 function notify(listener, event) {

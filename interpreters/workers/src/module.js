@@ -33,6 +33,6 @@ export class RpcTarget {}
 
 function unsupportedClass(feature) {
   return function () {
-    throw unsupported(feature);
+    throw unsupported(`${feature} in its interpreter: set \`engine = "workerd"\` in naru.toml`);
   };
 }

@@ -5,7 +5,9 @@ import { afterEach, test } from "node:test";
 
 import { createService } from "../src/fetcher.js";
 import { R2Bucket } from "../src/r2.js";
+import { RateLimit } from "../src/rate-limit.js";
 import { splitStatements } from "../src/sql.js";
+import { serveR2 } from "../src/workerd/r2-protocol.js";
 import * as fakes from "./fakes.js";
 
 afterEach(() => assert.equal(fakes.open.size, 0, "a resource of the host is left open"));
@@ -37,6 +39,21 @@ test("R2 streams a large object, and never mixes two versions", async () => {
   await assert.rejects(old.bytes(), /replaced while/);
 });
 
+test("no page of R2's listing has more than the 1 MiB that workerd accepts", async () => {
+  const r2 = bucket();
+  for (let key = 0; key < 300; key++) await r2.put(key, "", { customMetadata: { a: "김".repeat(2700) } });
+  const list = async (call) => {
+    const headers = { "cf-r2-request": JSON.stringify({ method: "list", ...call }) };
+    const json = await (await serveR2(new Request("http://sidecar/", { headers }), r2)).text();
+    assert.ok(Buffer.byteLength(json) <= 1 << 20);
+    const { objects, cursor } = JSON.parse(json);
+    return [objects, ...(cursor ? await list({ ...call, cursor }) : [])];
+  };
+  const described = (await list({ include: [1] })).flat().filter(({ customFields }) => customFields.length === 1);
+  assert.equal(new Set(described.map(({ name }) => name)).size, 300);
+  assert.equal((await list({ include: [] })).length, 1);
+});
+
 test("R2 reads the blobs of other programs", async () => {
   const r2 = bucket(new Map([["plain", Buffer.from("text")]]));
   assert.equal(await (await r2.get("plain")).text(), "text");
@@ -59,4 +76,22 @@ test("a redirect cannot lead a service binding to another host", async ({ mock }
   const sent = mock.method(globalThis, "fetch", async () => Response.redirect("x:.example.com/"));
   await assert.rejects(createService({ name: "AUTH", target: "auth" }).fetch("http://a/"), /an HTTP URL/);
   assert.equal(sent.mock.callCount(), 1);
+});
+
+test("a rate limit gives the host only numbers of 32 bits, since others would crash the instance", async ({ mock }) => {
+  const admit = mock.fn(() => true);
+  fakes.install({ rateLimits: { admit } });
+  const limiter = new RateLimit("1", { limit: 2, period: 60 });
+  for (const options of [{ delta: 2.5 }, { delta: "3", period: 10 }, { limit: Infinity }, { limit: NaN }]) await limiter.limit(options);
+  for (const delta of [-1, NaN, 2 ** 32, "a"]) await assert.rejects(limiter.limit({ delta }), TypeError);
+  for (const delta of [0, 0.5]) await assert.rejects(limiter.limit({ delta }), RangeError);
+  assert.deepEqual(
+    admit.mock.calls.map((call) => call.arguments.slice(1)),
+    [
+      [2, 60, 2],
+      [2, 10, 3],
+      [2 ** 32 - 1, 60, 1],
+      [0, 60, 1],
+    ],
+  );
 });

@@ -78,7 +78,6 @@ test("a service binding sends each request to its application, also after a redi
   assert.equal(await response.text(), "http://auth/b?c");
   await assert.rejects(AUTH.fetch("/relative"), TypeError);
   assert.throws(() => AUTH.check(), /env.AUTH.check: a service binding has only fetch/);
-  await assert.rejects(AUTH.fetch("http://a/", { headers: { upgrade: "websocket" } }), /header Upgrade/);
   fetch.mock.mockImplementation(fail);
   await assert.rejects(AUTH.fetch("http://a/"), /env.AUTH.fetch cannot reach the application auth/);
 });

@@ -4,7 +4,7 @@
 
 use k8s_openapi::api::core::v1::{Container, EnvVar, HTTPGetAction, HTTPHeader};
 
-use crate::{ProgramKind, manifest::retain};
+use crate::{Version, manifest::retain};
 
 /// The name of the container's port. The Service refers to it by name, so that versions may differ in its number.
 pub(crate) const PORT_NAME: &str = "http";
@@ -15,8 +15,8 @@ const PORT: &str = "PORT";
 const HOST: &str = "Host";
 
 /// Frameworks such as Django refuse a request whose `Host` is the pod's address, so the health check names `host`.
-pub(crate) fn add(container: &mut Container, program: ProgramKind, host: Option<&str>) {
-    if let Some(port) = port_variable(container, program) {
+pub(crate) fn add(container: &mut Container, version: &Version, host: Option<&str>) {
+    if let Some(port) = port_variable(container, version) {
         let variables = container.env.get_or_insert_default();
         if variables.iter().all(|variable| variable.name != PORT) {
             variables.push(port);
@@ -35,8 +35,8 @@ pub(crate) fn add(container: &mut Container, program: ProgramKind, host: Option<
 }
 
 /// Reverts [`add`]. As part of a version, the values would outlast a change of the port or the hosts.
-pub(crate) fn remove(container: &mut Container, program: ProgramKind, host: Option<&str>) {
-    if let Some(port) = port_variable(container, program) {
+pub(crate) fn remove(container: &mut Container, version: &Version, host: Option<&str>) {
+    if let Some(port) = port_variable(container, version) {
         retain(&mut container.env, |variable| *variable != port);
     }
     if let Some(variable) = host.and_then(|host| host_variable(container, host)) {
@@ -48,9 +48,9 @@ pub(crate) fn remove(container: &mut Container, program: ProgramKind, host: Opti
 }
 
 /// `None` if the program does not listen by itself.
-fn port_variable(container: &Container, program: ProgramKind) -> Option<EnvVar> {
+fn port_variable(container: &Container, version: &Version) -> Option<EnvVar> {
     let port = container.ports.iter().flatten().find(|port| port.name.as_deref() == Some(PORT_NAME))?;
-    (program == ProgramKind::Process).then(|| EnvVar {
+    version.reads_port().then(|| EnvVar {
         name: PORT.into(),
         value: Some(port.container_port.to_string()),
         value_from: None,

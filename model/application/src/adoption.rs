@@ -18,12 +18,13 @@ use crate::{
     manifest::{annotation, main_container, main_container_mut, volumes},
     names::{ApplicationName, TRACK},
     requests,
-    scaling::{self, POD_IDLE_TIMEOUT},
-    seccomp, secrets, service_container,
+    scaling::{self, Idling, POD_IDLE_TIMEOUT},
+    seccomp, secrets, send_to, service_container,
     template::{
         DEFAULT_PORT, KEY_VALUE_STORES, MIGRATIONS_VOLUME, PROGRAM, REQUEST_TIMEOUT, RESTARTED_AT,
         program_name, unpatched,
     },
+    workerd,
 };
 
 /// The version whose pods, with the application's settings in `spec`, are those of `template`. `host` is
@@ -36,7 +37,7 @@ pub fn adopted_version(
 ) -> Version {
     let mut live = template.clone();
     if let Some(container) = live.spec.as_mut().and_then(main_container_mut) {
-        address::remove(container, fields_of(template).program.unwrap_or_default(), host);
+        address::remove(container, &fields_of(template), host);
     }
     let mut version = fields_of(&live);
     let base = unpatched(name, spec, &version);
@@ -44,8 +45,15 @@ pub fn adopted_version(
     let metadata = live.metadata.get_or_insert_default();
     metadata.labels.get_or_insert_default().retain(|label, _| label != TRACK && label != "pod-template-hash");
     let annotations = metadata.annotations.get_or_insert_default();
-    for derived in [PROGRAM, DRAIN_PORT, POD_IDLE_TIMEOUT, KEY_VALUE_STORES, SECRET_COMPONENTS, secrets::HASH]
-    {
+    for derived in [
+        PROGRAM,
+        DRAIN_PORT,
+        POD_IDLE_TIMEOUT,
+        KEY_VALUE_STORES,
+        SECRET_COMPONENTS,
+        secrets::HASH,
+        send_to::ANNOTATION,
+    ] {
         match base.metadata.as_ref().and_then(|metadata| annotation(metadata, derived)) {
             Some(value) => annotations.insert(derived.into(), value.into()),
             None => annotations.remove(derived),
@@ -53,6 +61,7 @@ pub fn adopted_version(
     }
     let pod = live.spec.get_or_insert_default();
     service_container::remove(pod);
+    workerd::remove(pod);
     secrets::remove(name, &spec.secrets, pod);
     claim::unmount(name, pod);
     scaling::remove_tolerations(pod);
@@ -62,6 +71,9 @@ pub fn adopted_version(
     if let (Some(container), Some(rendered)) =
         (main_container_mut(pod), base.spec.as_ref().and_then(main_container))
     {
+        if matches!(Idling::of(spec, version.program.unwrap_or_default()), Idling::InPlace(_)) {
+            requests::remove_for_idling(container);
+        }
         align(container, rendered, &version);
     }
     let patch = difference(&without_defaults(&base), &without_defaults(&live), "");
@@ -98,6 +110,7 @@ fn fields_of(template: &PodTemplateSpec) -> Version {
         image: container.image.clone().unwrap_or_default(),
         image_pull_secret: pod.image_pull_secrets.iter().flatten().next().map(|secret| secret.name.clone()),
         program: programs.into_iter().find(|kind| program_name(*kind) == program),
+        workerd: annotated(workerd::ANNOTATION).and_then(|text| serde_json::from_str(&text).ok()),
         args: args.collect::<Option<_>>().unwrap_or_default(),
         env: env.collect(),
         limits: Limits {
@@ -108,12 +121,14 @@ fn fields_of(template: &PodTemplateSpec) -> Version {
         port: port.map(|port| port.container_port).filter(|port| *port != DEFAULT_PORT),
         health_path: health_request
             .filter(|request| request.port == IntOrString::String(PORT_NAME.into()))
-            .and_then(|request| request.path.clone()),
+            .and_then(|request| request.path.clone())
+            .filter(|path| path != workerd::READY_PATH),
         migrations: migrations.and_then(|volume| Some(volume.config_map.as_ref()?.name.clone())),
         key_value_stores: stores
             .map(|item| item.split_once('=').unwrap_or((item, item)))
             .map(|(label, store)| (label.to_owned(), store.to_owned()))
             .collect(),
+        send_to: send_to::from_annotation(&annotated(send_to::ANNOTATION).unwrap_or_default()),
         restarted_at: annotated(RESTARTED_AT),
         ..Version::default()
     }
@@ -205,7 +220,7 @@ mod tests {
                 "httpGet": { "path": "/up", "port": "http", "scheme": "HTTP" },
                 "periodSeconds": 2, "timeoutSeconds": 2, "successThreshold": 1, "failureThreshold": 3,
             },
-            "resources": { "limits": { "cpu": "500m", "memory": "64Mi" }, "requests": { "cpu": "10m", "memory": "1Mi" } },
+            "resources": { "limits": { "cpu": "500m", "memory": "64Mi" }, "requests": { "cpu": "0", "memory": "256Ki" } },
             "terminationMessagePath": "/dev/termination-log", "terminationMessagePolicy": "FallbackToLogsOnError",
             "volumeMounts": [
                 { "name": "migrations", "mountPath": "/.naru/migrations" },
@@ -250,6 +265,10 @@ mod tests {
         });
         assert_eq!(json!(spec), expected);
         assert!(is_equivalent(&rendered(&spec), &typed(stored())));
+
+        let mut earlier = stored();
+        earlier["spec"]["containers"][0]["resources"]["requests"] = json!({ "cpu": "10m", "memory": "1Mi" });
+        assert_eq!(json!(adopted(earlier)), expected);
     }
 
     #[test]

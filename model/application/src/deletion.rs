@@ -13,9 +13,10 @@ use k8s_openapi::{
     jiff::Timestamp,
 };
 use naru_model::{Object as _, pod::is_unreachable};
+use serde_json::json;
 
 use crate::{
-    Application, Deletion, VersionState,
+    Application, DataLayout, Deletion, VersionState, data_layout,
     manifest::annotation,
     names::{ApplicationName, DELETE_DATA},
     task,
@@ -126,8 +127,12 @@ pub fn is_awaited(pod: &Pod, now: Timestamp) -> bool {
 }
 
 /// Records that the data of this name is that of a deleted application.
-pub fn data_record(name: &ApplicationName) -> ConfigMap {
-    record(name, &name.data_name(), "key-value-store", name.name.clone())
+pub fn data_record(name: &ApplicationName, layout: &DataLayout) -> ConfigMap {
+    let mut record = record(name, &name.data_name(), "key-value-store", name.name.clone());
+    if *layout != DataLayout::default() {
+        record.data.get_or_insert_default().insert(data_layout::KEY.into(), json!(layout).to_string());
+    }
+    record
 }
 
 /// Records the key-value stores that had keys before the application took them over.
@@ -147,8 +152,6 @@ fn record(application: &ApplicationName, name: &str, key: &str, value: String) -
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]

@@ -49,6 +49,10 @@ pub(crate) fn cause(message: &str) -> Option<&str> {
         return lines.next();
     }
     let last = lines.next_back()?;
+    // workerd follows the error of a module with errors about the exports that are missing as a result.
+    if let Some(error) = message.lines().find_map(|line| line.strip_prefix("service application: ")) {
+        return Some(error);
+    }
     // Node.js ends the report of an uncaught error with its stack, its properties, and its own version.
     let error = last.starts_with("Node.js v").then(|| lines.rfind(|line| names_error(line)));
     Some(error.flatten().unwrap_or(last))
@@ -97,6 +101,12 @@ mod tests {
                    at require (node:internal) {\n  error: 1\n}\n\nNode.js v20.1.0\n";
         assert_eq!(cause(log), Some("Error: Cannot find module 'pg'"));
         assert_eq!(cause("Error: earlier\nno port\n"), Some("no port"));
+    }
+
+    #[test]
+    fn a_worker_that_does_not_load_is_explained_by_its_own_error() {
+        let log = "service application: Uncaught Error: no key\n  at bundle.js:1:7\nservice application: no such entrypoint\n";
+        assert_eq!(cause(log), Some("Uncaught Error: no key"));
     }
 
     #[test]

@@ -18,16 +18,23 @@ pub const WITHOUT_REQUEST: &str = "{}";
 
 /// Whether the pods mount migrations, also by a patch.
 pub fn has_migrations(template: &PodTemplateSpec) -> bool {
-    let containers = template.spec.iter().flat_map(|pod| &pod.containers);
+    let containers = template
+        .spec
+        .iter()
+        .flat_map(|pod| pod.containers.iter().chain(pod.init_containers.iter().flatten()));
     let mut mounts = containers.flat_map(|container| container.volume_mounts.iter().flatten());
     mounts.any(|mount| mount.mount_path.starts_with("/.naru/migrations"))
+}
+
+/// Whether the version's program listens by itself.
+pub fn is_server(version: &Version) -> bool {
+    version.program.unwrap_or_default() == ProgramKind::Process && version.workerd.is_none()
 }
 
 /// Whether the version's settings call for the request. `template` is that of its pods.
 pub fn is_wanted(spec: &ApplicationSpec, version: &Version, template: &PodTemplateSpec) -> bool {
     version.first_request != Some(false)
         && version.health_path.is_none()
-        && version.program.unwrap_or_default() != ProgramKind::Process
         && matches!(spec.expose.unwrap_or_default(), Exposure::Public | Exposure::Private)
         // The handler may need another container of its pod, which starts later.
         && template.spec.as_ref().is_some_and(|pod| pod.containers.len() == 1)
@@ -36,4 +43,9 @@ pub fn is_wanted(spec: &ApplicationSpec, version: &Version, template: &PodTempla
 /// The request's `Host`, and the Service of the version that serves meanwhile, if one does.
 pub fn annotation(host: &str, serving: Option<&str>) -> String {
     json!({ "host": host, "serving": serving }).to_string()
+}
+
+/// As [`annotation`], for a program that listens by itself. Only a Linux server in `/app` then gets the request.
+pub fn server_annotation(host: &str, serving: Option<&str>) -> String {
+    json!({ "server": { "host": host, "serving": serving } }).to_string()
 }

@@ -16,7 +16,7 @@ use crate::{
 /// The most queues of an application, and also the most schedules.
 const MAX_HANDLERS: usize = 32;
 
-/// Durable messages that the program sends to itself. Each is delivered at least once, as a POST request.
+/// Durable messages that the program handles. Each is delivered at least once, as a POST request.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "dev.naru.v1alpha1.ApplicationQueue", transform = schema::object)]

@@ -6,11 +6,14 @@
 //! Not here: how a rollout proceeds (`control/controllers`), and how a project becomes a spec (`cli`).
 
 mod address; // `PORT`, and the `Host` of the health check.
+pub mod addresses; // Hosts, paths and logins.
 mod adoption;
 pub mod autoscaler;
 pub mod canary_share; // The canary's share of calls to the Service.
 pub mod claim; // The claim with the application's data.
+pub mod commits; // The version at each commit.
 mod cron_times; // The times of schedules.
+mod data_layout; // The names under which a Worker has stored data.
 pub mod data_users; // Other workloads that use an application's data.
 mod defaults; // Comparison of pod templates.
 pub mod deletion;
@@ -33,6 +36,7 @@ mod schema; // OpenAPI schemas in Kubernetes' form.
 pub mod seccomp;
 pub mod secret_scopes;
 pub mod secrets;
+pub mod send_to; // The queues of other applications.
 pub mod service_container;
 mod spec;
 mod status;
@@ -43,10 +47,13 @@ mod template;
 pub mod transfer; // The frames in which volumes are sent.
 mod validation;
 pub mod volume; // Locks and backups of the claim.
+pub mod workerd; // The pod of a Worker on workerd.
 
 pub use address::HOST_VARIABLE;
+pub use addresses::{Address, Addresses, Login};
 pub use adoption::adopted_version;
 pub use cron_times::{CronTimes, ScheduleError};
+pub use data_layout::DataLayout;
 pub use defaults::{KUBECTL_RESTARTED_AT, is_equivalent};
 pub use failure::{failure_log, is_failure, last_service_exit};
 pub use handlers::{ApplicationQueue, ApplicationSchedule, queue_specs};

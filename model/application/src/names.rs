@@ -39,6 +39,12 @@ pub const BOUND_STORES: &str = "deploy.naru.dev/bound-stores";
 /// The annotation of an Application with the variables that its image cannot read, as a JSON list of `IMAGE NAME`. The name
 /// `*` means all.
 pub const UNREAD_VARIABLES: &str = "deploy.naru.dev/unread-variables";
+/// The annotation of an Application that is a server without a Dockerfile, and can write only in its volumes: `["read-only"]`.
+pub const SERVER_FILES: &str = "deploy.naru.dev/server-files";
+/// The annotation of an Application with the commits that have left its version as it was: a JSON list of `[COMMIT, VERSION]`.
+pub const COMMITS: &str = "deploy.naru.dev/commits";
+/// The annotation of an Application with the classes of Durable Objects that a migration has deleted, as a JSON list.
+pub const DELETED_CLASSES: &str = "deploy.naru.dev/deleted-classes";
 /// The annotation of an Application with the keys of `--unset` whose default must not come back, as a JSON list.
 pub const DECLINED: &str = "deploy.naru.dev/declined";
 /// The key of the [Secret](ApplicationName::secrets) with Spin's runtime configuration. It is a file, and no variable.

@@ -19,6 +19,7 @@ use crate::{
     names::{ApplicationName, Track},
     scaling,
     template::{DEFAULT_PORT, TemplateContext, pod_template},
+    workerd,
 };
 
 /// The port of the Services of HTTP applications.
@@ -52,6 +53,7 @@ pub fn deployment(
         }))
     });
     let is_exclusive = template.spec.as_ref().is_some_and(|pod| claim::is_exclusive(name, pod));
+    let is_recreated = is_exclusive || live.is_some_and(|live| must_stop_first(name, live, &template));
     deployment.spec.template = template;
     scaling::apply(spec, version.program.unwrap_or_default(), &mut deployment);
     let has_service = version.program == Some(ProgramKind::WithService);
@@ -59,7 +61,7 @@ pub fn deployment(
         deployment.spec.replicas = deployment.spec.replicas.min(Some(1));
     }
 
-    let strategy = if is_exclusive {
+    let strategy = if is_recreated {
         json!({ "type": "Recreate" })
     } else {
         // An old pod stays until a new one is ready.
@@ -76,6 +78,18 @@ pub fn deployment(
         *min_ready_seconds = None;
     }
     deployment
+}
+
+/// Whether pods of `live` may be left beside which none of `template` can run. One with the claim keeps all others off its node.
+fn must_stop_first(name: &ApplicationName, live: &Deployment, template: &PodTemplateSpec) -> bool {
+    let strategy = live.spec.strategy.as_ref().and_then(|strategy| strategy.type_.as_deref());
+    let is_finished = live.status.as_ref().is_some_and(|status| {
+        status.observed_generation >= live.metadata.generation
+            && status.updated_replicas.unwrap_or(0) >= status.replicas.max(live.spec.replicas).unwrap_or(0)
+    });
+    (strategy == Some("Recreate") && !is_finished)
+        || live.spec.template.spec.as_ref().is_some_and(|pod| claim::is_exclusive(name, pod))
+        || workerd::renames_classes(&live.spec.template, template)
 }
 
 /// Whether the application gets a second replica on several nodes, although the spec names no number.
@@ -150,6 +164,30 @@ pub fn internal_address(name: &ApplicationName, spec: &ApplicationSpec, version:
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn old_pods_stop_first_if_they_have_the_claim_or_other_names_of_classes() {
+        let web = ApplicationName::new("shop", "web").unwrap();
+        let derive = |spec: &serde_json::Value, live: Option<&Deployment>| {
+            let spec: ApplicationSpec = typed(spec.clone());
+            let template =
+                pod_template(&web, &spec, &spec.version, Track::Stable, &TemplateContext::default());
+            deployment(&web, &spec, &spec.version, Track::Stable, template.unwrap(), live)
+        };
+        let strategy = |deployment: &Deployment| json!(deployment.spec.strategy)["type"].clone();
+        let classes = |classes| json!({ "workerd": { "sidecarImage": "web:2", "classes": classes } });
+        for (old, new, expected) in [
+            (json!({ "storage": { "paths": ["/db"] } }), json!({}), "Recreate"),
+            (classes(json!({ "A": "A" })), classes(json!({ "A": "B" })), "Recreate"),
+            (classes(json!({ "A": "A" })), classes(json!({ "A~1": "A" })), "Recreate"),
+            (classes(json!({ "A": "B" })), classes(json!({ "A": "B", "C": "C" })), "RollingUpdate"),
+        ] {
+            let mut live = derive(&new, Some(&derive(&new, Some(&derive(&old, None)))));
+            assert_eq!(strategy(&live), expected, "{new}");
+            live.status = Some(typed(json!({ "replicas": 1, "updatedReplicas": 1 })));
+            assert_eq!(strategy(&derive(&new, Some(&live))), "RollingUpdate", "{new}");
+        }
+    }
 
     #[test]
     fn the_service_of_an_http_server_has_its_port_and_counts_its_requests() {

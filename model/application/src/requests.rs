@@ -1,9 +1,9 @@
-//! The requests that a container's limits bring along.
+//! The requests that a container's limits bring along, and the smaller ones of a pod that idles in place.
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::{
-    api::core::v1::{LimitRangeItem, ResourceRequirements},
+    api::core::v1::{Container, LimitRangeItem, ResourceRequirements},
     apimachinery::pkg::api::resource::Quantity,
 };
 use naru_model::quantity::Quantity as Amount;
@@ -15,6 +15,41 @@ use crate::ProgramKind;
 const CPU_REQUEST_MILLIS: i64 = 10;
 /// The memory request that a limit brings along for a WebAssembly service, whose pods stay while they are idle.
 const MEMORY_REQUEST: &str = "1Mi";
+/// For each resource, the largest default request that a pod which idles in place does without, and its request instead.
+/// Even 1m and 1Mi would fill a node of two cores and 2 GiB with 2,000 such pods, which use no CPU and less than 256 KiB each.
+const IDLE_REQUESTS: [(&str, &str, &str); 2] = [("cpu", "10m", "0"), ("memory", MEMORY_REQUEST, "256Ki")];
+
+/// Gives a container that idles in place its smaller requests. To be called before [`add`].
+///
+/// A reservation that somebody has chosen stays: the container's own request, and a LimitRange's minimum, ratio or larger default.
+pub fn add_for_idling(container: &mut Container, ranges: &[LimitRangeItem]) {
+    for (name, largest, request) in IDLE_REQUESTS {
+        let has = |all: Option<&BTreeMap<String, Quantity>>| all.is_some_and(|all| all.contains_key(name));
+        let own = container.resources.as_ref();
+        let is_chosen = has(own.and_then(|own| own.requests.as_ref()))
+            || ranges
+                .iter()
+                .any(|range| has(range.min.as_ref()) || has(range.max_limit_request_ratio.as_ref()));
+        let defaults = ranges.iter().filter_map(|range| range.default_request.as_ref()?.get(name));
+        let default = defaults.filter_map(|default| Amount::try_from(default).ok()).max();
+        let has_small_default = has(own.and_then(|own| own.limits.as_ref()))
+            || default.is_some_and(|default| largest.parse().is_ok_and(|largest: Amount| default <= largest));
+        if has_small_default && !is_chosen {
+            let requests = container.resources.get_or_insert_default().requests.get_or_insert_default();
+            requests.insert(name.into(), Quantity(request.into()));
+        }
+    }
+}
+
+/// Removes the requests that [`add_for_idling`] adds.
+pub fn remove_for_idling(container: &mut Container) {
+    let Some(resources) = &mut container.resources else { return };
+    if let Some(requests) = &mut resources.requests {
+        requests.retain(|name, own| !IDLE_REQUESTS.iter().any(|idle| idle.0 == name && idle.2 == own.0));
+    }
+    resources.requests.take_if(|requests| requests.is_empty());
+    container.resources.take_if(|resources| *resources == ResourceRequirements::default());
+}
 
 /// Adds the missing requests, and moves all into the bounds of their limits and of the namespace's LimitRanges.
 pub fn add(resources: &mut ResourceRequirements, program: ProgramKind, ranges: &[LimitRangeItem]) {
@@ -67,6 +102,37 @@ mod tests {
 
     use super::*;
     use crate::manifest::typed;
+
+    #[test]
+    fn a_container_that_idles_reserves_almost_nothing_unless_somebody_has_chosen_more() {
+        let (idle, limits) =
+            (json!({ "cpu": "0", "memory": "256Ki" }), json!({ "cpu": "1", "memory": "64Mi" }));
+        let tenant = json!({ "defaultRequest": { "cpu": "10m", "memory": "1Mi" } });
+        for (resources, range, expected) in [
+            (json!(null), json!({}), json!(null)),
+            (json!(null), tenant.clone(), idle.clone()),
+            (json!({ "limits": limits }), json!({}), idle),
+            (json!({ "requests": { "cpu": "1" } }), tenant, json!({ "cpu": "1", "memory": "256Ki" })),
+            (
+                json!(null),
+                json!({ "defaultRequest": { "cpu": "10m", "memory": "64Mi" } }),
+                json!({ "cpu": "0" }),
+            ),
+            (
+                json!({ "limits": limits }),
+                json!({ "min": { "cpu": "50m" }, "maxLimitRequestRatio": { "memory": "2" } }),
+                json!({ "cpu": "50m", "memory": "32Mi" }),
+            ),
+        ] {
+            let mut container: Container = typed(json!({ "name": "main", "resources": resources }));
+            let ranges = [LimitRangeItem { type_: "Container".into(), ..typed(range) }];
+            add_for_idling(&mut container, &ranges);
+            if let Some(resources) = &mut container.resources {
+                add(resources, ProgramKind::Stateless, &ranges);
+            }
+            assert_eq!(json!(container.resources)["requests"], expected, "{resources} {ranges:?}");
+        }
+    }
 
     #[test]
     fn a_service_requests_as_little_memory_as_its_namespace_allows() {

@@ -1,21 +1,26 @@
 //! An application's HTTPRoute. It is untyped, so that an update keeps all fields that users have added.
 
-use naru_routing::{GATEWAY_GROUP, client_limits, default_gateway, entrance};
+mod rules;
+
+use naru_routing::{
+    COMPRESS, GATEWAY_GROUP, HttpMatch, HttpRoute, NamedMatch, TypedValue, client_limits, default_gateway,
+    entrance,
+};
 use serde_json::{Value, json};
 
 use crate::{
-    ApplicationSpec, ClientLimits,
+    Address, Addresses, ApplicationSpec,
     manifest::items,
     names::{ApplicationName, Track},
     objects::SERVICE_PORT,
 };
 
-/// The route that sends `canary_percent` of the requests for `hosts` to the canary. `None` leaves the canary out. All
+/// The route that sends `canary_percent` of the requests for `addresses` to the canary. `None` leaves the canary out. All
 /// else is as in `live`.
 pub fn manifest(
     name: &ApplicationName,
     spec: &ApplicationSpec,
-    hosts: &[String],
+    addresses: &Addresses,
     canary_percent: Option<i32>,
     live: Option<&Value>,
 ) -> Value {
@@ -33,9 +38,17 @@ pub fn manifest(
     let tls =
         spec.tls.as_ref().map_or_else(|| "acme".to_owned(), |tls| format!("secret/{}", tls.secret_name));
     route["metadata"]["annotations"][entrance::TLS] = json!(tls);
-    set_limits(&mut route["metadata"]["annotations"], &spec.client_limits);
-    route["spec"]["hostnames"] = json!(hosts);
+    set_options(&mut route["metadata"]["annotations"], spec);
+    route["spec"]["hostnames"] = json!(addresses.hosts());
+    let mut route = with_shares(name, canary_percent, route);
+    if let Some(rules) = route["spec"]["rules"].as_array_mut() {
+        rules::replace(rules, name, addresses);
+    }
+    route
+}
 
+/// Sets the canary's share in each rule that leads to the application. Adds one if there is none.
+pub fn with_shares(name: &ApplicationName, canary_percent: Option<i32>, mut route: Value) -> Value {
     let mut rules: Vec<_> = items(&route["spec"]["rules"]).cloned().collect();
     let weights = [(Track::Stable, Some(100 - canary_percent.unwrap_or(0))), (Track::Canary, canary_percent)];
     let backends = |rule: &Value| -> Value {
@@ -59,12 +72,14 @@ pub fn manifest(
     route
 }
 
-/// The annotation of a removed limit becomes `null`, so that a merge patch deletes it.
-fn set_limits(annotations: &mut Value, limits: &ClientLimits) {
+/// The annotation of a removed option becomes `null`, so that a merge patch deletes it.
+fn set_options(annotations: &mut Value, spec: &ApplicationSpec) {
+    let limits = &spec.client_limits;
     for (name, limit) in [
         (client_limits::BODY_SIZE, limits.body_size.as_ref().map(|size| size.0.clone())),
         (client_limits::REQUESTS, limits.requests.clone()),
         (client_limits::CONNECTIONS, limits.connections.map(|count| count.to_string())),
+        (COMPRESS, spec.compress.map(|is_on| is_on.to_string())),
     ] {
         if limit.is_some() || annotations.get(name).is_some() {
             annotations[name] = json!(limit);
@@ -72,9 +87,13 @@ fn set_limits(annotations: &mut Value, limits: &ClientLimits) {
     }
 }
 
-/// The route's host names.
-pub fn hosts(route: &Value) -> Vec<String> {
-    items(&route["spec"]["hostnames"]).filter_map(Value::as_str).map(str::to_owned).collect()
+/// Whether a user has added a rule that leads to the application, beside those for its addresses.
+pub fn has_added_rules(name: &ApplicationName, route: &Value) -> bool {
+    let services = [Track::Stable, Track::Canary].map(|track| name.name_of(track));
+    let mut backends = items(&route["spec"]["rules"])
+        .filter(|rule| !rules::is_own(rule))
+        .flat_map(|rule| items(&rule["backendRefs"]));
+    backends.any(|backend| services.iter().any(|service| backend["name"] == *service))
 }
 
 /// The canary's share in the first rule that leads to it, from 0 to 100. `None` if there is no such rule.
@@ -88,12 +107,24 @@ pub fn canary_percent(name: &ApplicationName, route: &Value) -> Option<i32> {
     })
 }
 
-/// Whether the route takes all requests for its hosts at the default Gateway, as an application's does.
-pub fn is_catch_all(route: &Value) -> bool {
-    let everything = json!({ "path": { "type": "PathPrefix", "value": "/" } });
-    items(&route["spec"]["parentRefs"]).any(|parent| parent["name"] == default_gateway::NAME)
-        && items(&route["spec"]["rules"])
-            .any(|rule| items(&rule["matches"]).all(|found| *found == everything))
+/// Whether the route takes all requests at this very address of the default Gateway, as an application's does.
+pub fn has_address(route: &HttpRoute, Address { host, path }: &Address) -> bool {
+    let fits = |found: &HttpMatch| {
+        let TypedValue { r#type: kind, value } = found.path.clone().unwrap_or_default();
+        let is_host = |header: &NamedMatch| header.name.eq_ignore_ascii_case("host") && header.value == *host;
+        kind.is_none_or(|kind| kind == "PathPrefix")
+            && value.unwrap_or_default().trim_end_matches('/') == path.trim_end_matches('/')
+            && found.method.is_none()
+            && found.query_params.is_empty()
+            && found.headers.iter().all(is_host)
+    };
+    route.spec.hostnames.contains(host)
+        && default_gateway::is_parent(&route.spec.parent_refs, &route.metadata.namespace)
+        && route
+            .spec
+            .rules
+            .iter()
+            .any(|rule| rule.matches.iter().any(fits) || rule.matches.is_empty() && path == "/")
 }
 
 /// Whether all of the rule's backends are the application's.
@@ -105,23 +136,55 @@ fn leads_to(rule: &Value, name: &ApplicationName) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use naru_routing::entrance::Entrance;
+
     use super::*;
+    use crate::manifest::typed;
+
+    fn web() -> ApplicationName {
+        ApplicationName::new("shop", "web").unwrap()
+    }
+
+    fn route(spec: Value, canary_percent: Option<i32>, live: Option<&Value>) -> Value {
+        let spec = typed(spec);
+        manifest(&web(), &spec, &Addresses::new(&web(), &spec, &Entrance::default()), canary_percent, live)
+    }
 
     #[test]
     fn weights_change_and_additions_of_users_and_defaults_stay() {
-        let (web, spec) = (ApplicationName::new("shop", "web").unwrap(), ApplicationSpec::default());
-        let names = ["shop.example.com".to_owned()];
-        let mut first = manifest(&web, &spec, &names, None, None);
-        assert_eq!((hosts(&first), canary_percent(&web, &first)), (names.to_vec(), None));
-        assert!(is_catch_all(&first));
+        let mut first = route(json!({}), None, None);
+        assert_eq!(canary_percent(&web(), &first), None);
+        assert!(has_address(&typed(first.clone()), &Address::new("web.shop.localhost")));
         let other_rule = json!({ "backendRefs": [{ "name": "assets", "port": 80 }] });
         first["spec"]["rules"][0]["timeouts"] = json!({ "request": "5s" });
         first["spec"]["rules"][0]["backendRefs"][0]["kind"] = json!("Service");
         first["spec"]["rules"].as_array_mut().unwrap().insert(0, other_rule.clone());
 
-        let second = manifest(&web, &spec, &names, Some(10), Some(&first));
-        assert_eq!(canary_percent(&web, &second), Some(10));
+        let second = route(json!({}), Some(10), Some(&first));
+        assert_eq!(canary_percent(&web(), &second), Some(10));
         assert_eq!(second["spec"]["rules"][0], other_rule);
-        assert_eq!(manifest(&web, &spec, &names, None, Some(&second)), first);
+        assert_eq!(route(json!({}), None, Some(&second)), first);
+    }
+
+    #[test]
+    fn paths_redirects_and_logins_come_and_go_without_a_trace() {
+        let mut plain = route(json!({}), None, None);
+        plain["spec"]["rules"][0]["matches"] = json!([{ "path": { "type": "PathPrefix", "value": "/" } }]);
+        plain["spec"]["rules"][0]["timeouts"] = json!({ "request": "5s" });
+        let spec = json!({
+            "hosts": ["a.org/api", "b.org"], "redirectHosts": ["www.a.org"],
+            "logins": [{ "passwords": "all" }, { "path": "/api/admin", "service": "auth" }],
+        });
+        let guarded = route(spec.clone(), Some(10), Some(&plain));
+        assert_eq!(route(spec, Some(10), Some(&guarded)), guarded);
+        let kinds: Vec<_> =
+            items(&guarded["spec"]["rules"]).map(|rule| &rule["filters"][0]["type"]).collect();
+        assert_eq!(kinds, ["RequestRedirect", "ExternalAuth", "ExtensionRef"]);
+        assert_eq!(canary_percent(&web(), &guarded), Some(10));
+        assert!(!has_added_rules(&web(), &guarded));
+        let has = |address| has_address(&typed(guarded.clone()), &Address::new(address));
+        assert_eq!(["a.org/api", "b.org", "www.a.org/api", "b.org/api/admin"].map(has), [true; 4]);
+        assert_eq!(["a.org", "b.org/api", "www.a.org", "www.a.org/api/admin"].map(has), [false; 4]);
+        assert_eq!(route(json!({}), None, Some(&guarded)), plain);
     }
 }

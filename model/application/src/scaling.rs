@@ -149,7 +149,8 @@ fn own_tolerations() -> [Toleration; 2] {
 /// Whether a pod on another node might find other content in the volume.
 fn is_local_data(volume: &Volume) -> bool {
     let Volume { config_map, secret, projected, downward_api, image, .. } = volume;
-    config_map.is_none()
+    volume.name != crate::workerd::VOLUME
+        && config_map.is_none()
         && secret.is_none()
         && projected.is_none()
         && downward_api.is_none()

@@ -2,7 +2,7 @@
 
 mod decode;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::{
     NamespaceResourceScope,
@@ -13,9 +13,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ApplicationQueue, ApplicationSchedule, ApplicationStatus,
+    ApplicationQueue, ApplicationSchedule, ApplicationStatus, Login,
     notation::{Notation, serde_with_notation},
     schema,
+    workerd::Workerd,
 };
 
 /// A program with its versions, its URL and its data. The cluster rolls out each new version, and keeps the last good one
@@ -57,9 +58,19 @@ pub struct ApplicationSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expose: Option<Exposure>,
     /// The host names of a public application, which its namespace then owns. The default is a name under the cluster's
-    /// domain, or else under `.localhost`.
+    /// domain, or else under `.localhost`. With a path, as in `shop.example.com/api`, it gets only the requests at and below
+    /// that, and other applications of the namespace can have the rest.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<String>,
+    /// Host names whose visitors are sent to the first of `hosts`, such as `www.example.com`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub redirect_hosts: Vec<String>,
+    /// The checks that visitors must pass at the gateways. Calls within the cluster pass none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub logins: Vec<Login>,
+    /// Whether gateways compress responses with text. The default is true.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub compress: Option<bool>,
     /// A certificate of your own. Without one, a cluster that has an ACME account orders certificates for the hosts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
@@ -120,6 +131,9 @@ pub struct Version {
     /// The kind of program in the image, which decides about replicas and idling. The default is `Process`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub program: Option<ProgramKind>,
+    /// Set if the image runs JavaScript on workerd. The program is then a `Process`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub workerd: Option<Workerd>,
     /// The program's arguments. They are literal: `$(NAME)` is not expanded.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub args: Vec<String>,
@@ -135,8 +149,9 @@ pub struct Version {
     /// A path that must respond with success before a pod gets requests, such as `/healthz`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health_path: Option<String>,
-    /// Whether a new version of a `wasi:http` service without a `healthPath` gets one `GET /` before it serves. It fails if
-    /// its handler throws or traps there, unless the serving version does so, too. The default is true.
+    /// Whether a new version of a `wasi:http` service or a Linux server without a `healthPath` gets `GET /` before it serves.
+    /// It fails if it throws, traps or responds with 500, unless the serving version does so, too. A Linux server also fails
+    /// if it logs a refused write while it starts. The default is true.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first_request: Option<bool>,
     /// The name of a ConfigMap with migrations for the SQLite database. Each is applied once, before the version starts.
@@ -150,6 +165,10 @@ pub struct Version {
     /// same store share it. By default, each label is a store of this application alone.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub key_value_stores: BTreeMap<String, String>,
+    /// For names to which WebAssembly guests send messages, the queue of another application of the namespace that each one
+    /// means, such as `mail: orders.mail`. Guests can send only to these and to the application's own queues.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub send_to: BTreeMap<String, String>,
     /// A strategic merge patch of the pod template, for all else. The program's container is called `main`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-kubernetes-preserve-unknown-fields" = true, "x-kubernetes-map-type" = "atomic"))]
@@ -293,6 +312,18 @@ impl Application {
         };
         Self { metadata, spec, ..Self::default() }
     }
+
+    /// The last version that became ready.
+    pub fn serving(&self) -> Option<&Version> {
+        let status = self.status.as_ref()?;
+        Some(&status.record(status.version?)?.version)
+    }
+
+    /// The list that the last deployment has left in one of its annotations.
+    pub fn recorded(&self, annotation: &str) -> BTreeSet<String> {
+        let text = self.metadata.annotations.as_ref().and_then(|all| all.get(annotation));
+        text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+    }
 }
 
 impl Default for Application {
@@ -330,6 +361,11 @@ impl k8s_openapi::Metadata for Application {
 }
 
 impl Version {
+    /// Whether the program learns its port from the variable `PORT`. That of a Worker would be a binding.
+    pub(crate) fn reads_port(&self) -> bool {
+        self.program.unwrap_or_default() == ProgramKind::Process && self.workerd.is_none()
+    }
+
     /// Whether the two differ at most by a restart.
     pub fn is_restart_of(&self, other: &Self) -> bool {
         *self == Self { restarted_at: self.restarted_at.clone(), ..other.clone() }

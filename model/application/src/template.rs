@@ -24,7 +24,7 @@ use crate::{
     names::{ApplicationName, CONTAINER, Track},
     requests,
     scaling::{self, Idling, POD_IDLE_TIMEOUT},
-    seccomp, secrets, service_container,
+    seccomp, secrets, send_to, service_container, workerd,
 };
 
 pub(crate) const DEFAULT_PORT: i32 = 8080;
@@ -108,7 +108,10 @@ pub fn pod_template(
     if let Some(variables) = &mut container.env {
         variables.sort_by_key(|variable| !version.env.contains_key(&variable.name));
     }
-    address::add(container, version.program.unwrap_or_default(), context.host.as_deref());
+    address::add(container, version, context.host.as_deref());
+    if matches!(Idling::of(spec, version.program.unwrap_or_default()), Idling::InPlace(_)) {
+        requests::add_for_idling(container, &context.limit_ranges);
+    }
     if let Some(resources) = &mut container.resources {
         requests::add(resources, version.program.unwrap_or_default(), &context.limit_ranges);
     }
@@ -121,6 +124,9 @@ pub fn pod_template(
             return Err(TemplatePatchError::NamesService);
         }
         service_container::add(pod);
+    }
+    if let Some(settings) = &version.workerd {
+        workerd::add(settings, version.port.unwrap_or(DEFAULT_PORT), pod);
     }
     scaling::add_tolerations(pod);
     if version.program.unwrap_or_default() == ProgramKind::Process && !context.is_unconfined {
@@ -177,12 +183,15 @@ fn annotations(
     annotations.extend(DATA_STORE_ANNOTATIONS.map(|key| (key, name.name.clone())));
     annotations.extend(version.restarted_at.clone().map(|time| (RESTARTED_AT, time)));
     annotations.extend(version.limits.request_timeout.clone().map(|timeout| (REQUEST_TIMEOUT, timeout)));
+    annotations
+        .extend(version.workerd.as_ref().map(|settings| (workerd::ANNOTATION, json!(settings).to_string())));
     if let Idling::InPlace(timeout) = Idling::of(spec, program) {
         annotations.insert(POD_IDLE_TIMEOUT, timeout.into());
     }
     if is_http_server(spec, program) {
         annotations.insert(DRAIN_PORT, version.port.unwrap_or(DEFAULT_PORT).to_string());
     }
+    annotations.extend(send_to::to_annotation(&version.send_to).map(|queues| (send_to::ANNOTATION, queues)));
     if !version.key_value_stores.is_empty() {
         let stores = version.key_value_stores.iter();
         let stores = stores
@@ -222,6 +231,9 @@ fn container(spec: &ApplicationSpec, version: &Version) -> Container {
         let mount = json!({ "name": MIGRATIONS_VOLUME, "mountPath": "/.naru/migrations" });
         container.volume_mounts = Some(vec![typed(mount)]);
     }
+    if version.workerd.is_some() {
+        workerd::confine(&mut container);
+    }
     container
 }
 
@@ -231,6 +243,7 @@ fn probe(version: &Version) -> Option<Probe> {
         Some(path) => {
             json!({ "httpGet": { "path": path, "port": PORT_NAME }, "periodSeconds": 2, "timeoutSeconds": 2 })
         }
+        None if version.workerd.is_some() => return Some(workerd::readiness_probe()),
         None if version.program.unwrap_or_default() == ProgramKind::Process => {
             json!({ "tcpSocket": { "port": PORT_NAME }, "periodSeconds": 1 })
         }

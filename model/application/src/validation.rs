@@ -2,7 +2,7 @@
 //!
 //! Not here: the rules for the pod template, which are those of any pod, and those that need other objects (admission).
 
-use std::{collections::BTreeSet, net::IpAddr};
+use std::collections::BTreeSet;
 
 use k8s_openapi::{
     api::core::v1::PodTemplateSpec, apimachinery::pkg::api::resource::Quantity as ApiQuantity,
@@ -19,12 +19,12 @@ use naru_wasm_options::{WasmOptions, check_store_name};
 use serde_json::Value;
 
 use crate::{
-    Application, ApplicationSpec, ClientLimits, Exposure, Limits, ProgramKind, Storage, Version, handlers,
+    Application, ApplicationSpec, ClientLimits, Exposure, Limits, ProgramKind, Storage, Version, addresses,
+    handlers,
     names::ApplicationName,
+    workerd::{self, Workerd},
 };
 
-/// As for an HTTPRoute.
-const MAX_HOSTS: usize = 16;
 const MAX_SECRETS: usize = 16;
 const MAX_PATHS: usize = 64;
 /// The largest version, as JSON. The status has about ten of them.
@@ -42,7 +42,8 @@ pub fn validate(application: &Application, errors: &mut FieldErrors) {
     let (spec, path) = (&application.spec, Path::new("spec"));
     version(&spec.version, &path, errors);
     exposure(spec, &path, errors);
-    hosts(&spec.hosts, &path.child("hosts"), errors);
+    let name = ApplicationName { namespace: application.namespace().into(), name: application.name().into() };
+    addresses::validate(&name, spec, &path, errors);
     secrets(&spec.secrets, &path.child("secrets"), errors);
     client_limits(&spec.client_limits, &path.child("clientLimits"), errors);
     scaling(spec, &path, errors);
@@ -69,6 +70,9 @@ fn version(version: &Version, path: &Path, errors: &mut FieldErrors) {
         errors.required(&path.child("image"), "");
     } else if let Err(reason) = ImageName::parse(&version.image) {
         errors.invalid(&path.child("image"), version.image.as_str(), reason);
+    }
+    if let Some(settings) = &version.workerd {
+        on_workerd(version, settings, path, errors);
     }
     // The name may be `NAME=VALUE` by mistake.
     if version.env.keys().any(|name| !names::env_var_name(name).is_empty()) {
@@ -98,6 +102,7 @@ fn version(version: &Version, path: &Path, errors: &mut FieldErrors) {
             errors.invalid_whole(&path.child("keyValueStores").key(label), &reason.to_string());
         }
     }
+    crate::send_to::validate(&version.send_to, &path.child("sendTo"), errors);
     if let Some(patch) = &version.pod_template_patch {
         template_patch(&patch.0, &path.child("podTemplatePatch"), errors);
     }
@@ -162,6 +167,9 @@ fn exposure(spec: &ApplicationSpec, path: &Path, errors: &mut FieldErrors) {
     if expose != Exposure::Public {
         let fields = [
             ("hosts", !spec.hosts.is_empty()),
+            ("redirectHosts", !spec.redirect_hosts.is_empty()),
+            ("logins", !spec.logins.is_empty()),
+            ("compress", spec.compress.is_some()),
             ("tls", spec.tls.is_some()),
             ("clientLimits", !spec.client_limits.is_empty()),
         ];
@@ -199,17 +207,15 @@ fn exposure(spec: &ApplicationSpec, path: &Path, errors: &mut FieldErrors) {
     }
 }
 
-fn hosts(hosts: &[String], path: &Path, errors: &mut FieldErrors) {
-    if hosts.len() > MAX_HOSTS {
-        return errors.too_many(path, hosts.len(), MAX_HOSTS);
+fn on_workerd(version: &Version, settings: &Workerd, path: &Path, errors: &mut FieldErrors) {
+    if let Err(reason) = ImageName::parse(&settings.sidecar_image) {
+        errors.invalid(&path.child("workerd").child("sidecarImage"), settings.sidecar_image.as_str(), reason);
     }
-    for (index, host) in hosts.iter().enumerate() {
-        if !names::is_dns1123_subdomain(host) || host.parse::<IpAddr>().is_ok() {
-            let detail = "must be a DNS name in lower case, without wildcard, scheme or port, such as shop.example.com";
-            errors.invalid(&path.index(index), host.as_str(), detail);
-        } else if hosts[..index].contains(host) {
-            errors.duplicate(&path.index(index), host.as_str());
-        }
+    if version.program.unwrap_or_default() != ProgramKind::Process {
+        errors.invalid_whole(&path.child("program"), "must be Process for workerd");
+    }
+    if let Some(port) = version.port.filter(|port| workerd::RESERVED_PORTS.contains(port)) {
+        errors.invalid(&path.child("port"), port, "workerd uses this port itself: choose another");
     }
 }
 
@@ -238,6 +244,10 @@ fn scaling(spec: &ApplicationSpec, path: &Path, errors: &mut FieldErrors) {
             ("canary", spec.canary.is_some()),
         ];
         forbid(&copies, "the program has a service, so it runs as one pod: remove this", path, errors);
+    } else if spec.version.workerd.as_ref().is_some_and(Workerd::has_objects) {
+        forbid(&idling, "the alarms of Durable Objects and Workflows need a running pod", path, errors);
+        let canary = [("canary", spec.canary.is_some())];
+        forbid(&canary, "all replicas share the Durable Objects and Workflows: remove this", path, errors);
     } else if spec.expose == Some(Exposure::None) {
         forbid(&idling, "the application has no port, so nothing could wake it", path, errors);
     }

@@ -183,11 +183,17 @@ fn attach_one(
         let part = Route {
             name,
             namespace: key.namespace.clone(),
+            tenant_uid: None,
             created: route.metadata.creation_timestamp.clone(),
             attachments,
             is_wildcard_narrow: false,
             rules: route.rules,
             limits: RouteLimits::from_annotations(&route.metadata.annotations),
+            is_uncompressed: route
+                .metadata
+                .annotations
+                .get(crate::COMPRESS)
+                .is_some_and(|value| value == "false"),
             certificates: Vec::new(),
             version: route_check::version(route.metadata),
         };

@@ -58,6 +58,10 @@ impl<'a> Backends<'a> {
         }
     }
 
+    pub(super) fn cluster(&self) -> &dyn Cluster {
+        self.cluster
+    }
+
     /// The Service that a reference names.
     pub(super) fn find(
         &self,

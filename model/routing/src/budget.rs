@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use super::{
-    expressions,
+    Login, LoginProtocol, LoginTarget, expressions,
     status::Problem,
     table::{Backend, BackendTls, Filter, Match, PathChange, PathMatch, Rule},
 };
@@ -148,8 +148,24 @@ fn filter_bytes(filter: &Filter) -> usize {
         Filter::Cors(cors) => list_bytes(
             [&cors.origins, &cors.methods, &cors.headers, &cors.exposed_headers].into_iter().flatten(),
         ),
+        Filter::Login(login) => login_bytes(login),
     };
     ITEM_OVERHEAD + content
+}
+
+pub(super) fn login_bytes(login: &Login) -> usize {
+    let service = match login {
+        Login::Passwords { realm, passwords } => return realm.len() + 2 * list_bytes(passwords.0.keys()),
+        Login::Service(service) => service,
+    };
+    let request = match &service.protocol {
+        LoginProtocol::ExternalAuth { prefix, headers } => list_bytes(headers.iter().chain([prefix])),
+        LoginProtocol::Subrequest { host, path, sign_in, .. } => {
+            list_bytes(host.iter().chain(sign_in).chain([path]))
+        }
+    };
+    let tls = if let LoginTarget::Service(backend) = &service.target { backend.tls.as_ref() } else { None };
+    request + tls.map_or(0, tls_bytes) + list_bytes(&service.response_headers)
 }
 
 /// The bytes that are charged for a list of texts.

@@ -3,8 +3,10 @@
 use naru_model::duration::parse_go;
 
 use super::{
+    INVALID_LOGIN, Login,
     access_annotations::restricts_access,
     backends::{Backends, UsedTargets},
+    login,
     objects::{
         BackendReference, CorsSpec, GrpcMatch, GrpcRule, HeaderModifier, HttpFilter, HttpMatch, HttpRetry,
         HttpRule, Meta, NamedMatch, PathModifier, RedirectSpec, StreamRule,
@@ -107,11 +109,33 @@ impl<'b> RuleBuilder<'b> {
     fn backend(&mut self, reference: &BackendReference) -> Backend {
         let found = self.backends.find(self.from, reference, &mut self.tls_targets);
         let service = found.map_err(|problem| self.unresolved.get_or_insert(problem).clone()).ok();
-        Backend { weight: reference.weight.unwrap_or(1), service, filters: self.filters(&reference.filters) }
+        let filters = self.filters(&reference.filters);
+        if filters.iter().any(|filter| filter.login().is_some()) {
+            self.lacks_filter = true;
+            self.unsupported.get_or_insert(Problem::new(
+                "UnsupportedValue",
+                "a login must be a filter of the rule, not of a backend",
+            ));
+        }
+        Backend { weight: reference.weight.unwrap_or(1), service, filters }
     }
 
     fn filters(&mut self, filters: &[HttpFilter]) -> Vec<Filter> {
         filters.iter().filter_map(|filter| self.filter(filter)).collect()
+    }
+
+    fn login(&mut self, filter: &HttpFilter) -> Result<Login, Problem> {
+        let invalid = |message: String| Problem::new(INVALID_LOGIN, message);
+        if let Some(spec) = &filter.external_auth {
+            let service = self.backends.find(self.from, &spec.backend_ref, &mut self.tls_targets);
+            return login::external_auth(spec, service?).map_err(invalid);
+        }
+        let secret = login::secret_of(filter, self.from.namespace).ok_or_else(|| {
+            Problem::new("InvalidKind", "an ExtensionRef filter can name only a Secret with passwords")
+        })?;
+        let passwords = self.backends.cluster().passwords(&secret);
+        let passwords = passwords.map_err(|error| invalid(format!("the Secret {secret} {error}")))?;
+        Ok(Login::Passwords { realm: secret.name, passwords })
     }
 
     fn filter(&mut self, filter: &HttpFilter) -> Option<Filter> {
@@ -138,13 +162,11 @@ impl<'b> RuleBuilder<'b> {
                 Filter::Mirror { backend: self.backend(&mirror.backend_ref), numerator, denominator }
             }),
             "CORS" => filter.cors.as_ref().map(|spec| Filter::Cors(cors(spec))),
-            "ExtensionRef" => {
-                self.lacks_filter = true;
-                self.unresolved.get_or_insert(Problem::new(
-                    "InvalidKind",
-                    "there are no kinds for ExtensionRef filters",
-                ));
-                return None;
+            "ExtensionRef" | "ExternalAuth" => {
+                let login =
+                    self.login(filter).map_err(|problem| self.unresolved.get_or_insert(problem).clone());
+                self.lacks_filter |= login.is_err();
+                return login.ok().map(Filter::Login);
             }
             _ => None,
         };

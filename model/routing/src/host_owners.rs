@@ -21,6 +21,7 @@ mod records; // The stored owners.
 mod tests;
 
 pub use changes::{ClaimChange, HostError};
+pub(crate) use claimants::rule_hosts;
 pub use claimants::{ClaimSource, claiming_http_routes, have_given_hosts};
 pub use domains::{Domains, granted_domains};
 pub use records::{OWNED_HOSTS, RecordChanges, record_changes};

@@ -10,16 +10,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use k8s_openapi::api::networking::v1::{
     HTTPIngressPath, Ingress, IngressBackend, IngressClass, IngressServiceBackend,
 };
+use naru_model::Object as _;
 
 use super::{
-    Cluster, GatewayPort, GatewayService, Objects, Routing,
+    COMPRESS, Cluster, GatewayPort, GatewayService, INVALID_LOGIN, Login, Objects, Routing,
     access_annotations::{is_host_wide, restricts_access},
     backends::check_type,
     budget::{self, BYTES_PER_MATCH, Budgets},
     client_limits::RouteLimits,
     entrance::CertificateSource,
     expressions,
-    host_owners::HostOwners,
+    host_owners::{HostOwners, rule_hosts},
+    ingress_login,
     listeners::{gateway_service, node_port},
     objects::ObjectKey,
     overflow::Overflow,
@@ -81,16 +83,28 @@ pub fn is_own_class(class: &IngressClass) -> bool {
 /// The Ingress's unsupported ingress-nginx annotations.
 pub fn unknown_annotations(ingress: &Ingress) -> Vec<&str> {
     let names = ingress.metadata.annotations.iter().flatten().map(|(name, _)| name.as_str());
-    names.filter(|name| name.strip_prefix(PREFIX).is_some_and(|name| !ANNOTATIONS.contains(&name))).collect()
+    let is_known = |name: &str| ANNOTATIONS.contains(&name) || ingress_login::ANNOTATIONS.contains(&name);
+    names.filter(|name| name.strip_prefix(PREFIX).is_some_and(|name| !is_known(name))).collect()
 }
 
 /// The Ingress's annotations that restrict access in a way that gateways cannot enforce.
 pub fn unsupported_restrictions(ingress: &Ingress) -> impl Iterator<Item = &str> {
-    let is_supported = |name: &str| name.strip_prefix(PREFIX).is_some_and(|name| ANNOTATIONS.contains(&name));
+    let is_supported = |name: &str, value: &str| {
+        name.strip_prefix(PREFIX).is_some_and(|name| {
+            ANNOTATIONS.contains(&name)
+                || ingress_login::ANNOTATIONS.contains(&name)
+                    && ingress_login::is_supported(ingress, name, value)
+        })
+    };
     let annotations = ingress.metadata.annotations.iter().flatten();
     let restrictions =
-        annotations.filter(move |(name, value)| !is_supported(name) && restricts_access(name, value));
+        annotations.filter(move |(name, value)| !is_supported(name, value) && restricts_access(name, value));
     restrictions.map(|(name, _)| name.as_str())
+}
+
+/// The value of an annotation of ingress-nginx, by its name without the prefix.
+pub(super) fn annotation<'a>(ingress: &'a Ingress, name: &str) -> Option<&'a str> {
+    ingress.metadata.annotations.as_ref()?.get(&format!("{PREFIX}{name}")).map(String::as_str)
 }
 
 /// The name of the entry with an Ingress's rules for a host.
@@ -109,11 +123,23 @@ pub(super) fn route(
     routing: &mut Routing,
 ) {
     let services = &IndexedServices::new(cluster);
-    let annotated = |ingress| {
-        let is_closed = unsupported_restrictions(ingress).next().is_some();
-        Annotated { ingress, cluster, services, is_closed }
+    let ingresses = oldest_first(objects);
+    let hosts: BTreeSet<_> = ingresses
+        .iter()
+        .flat_map(|ingress| rule_hosts(ingress).map(|host| (ingress.namespace(), host)))
+        .collect();
+    let logins_of = |ingress: &&Ingress| {
+        let namespace = ingress.namespace();
+        ingress_login::logins(ingress, cluster, owners.is_tenant(namespace), |host| {
+            hosts.contains(&(namespace, host))
+        })
     };
-    let own: Vec<_> = oldest_first(objects).into_iter().map(annotated).collect();
+    let logins: Vec<_> = ingresses.iter().map(logins_of).collect();
+    let own = ingresses.into_iter().zip(&logins).map(|(ingress, logins)| {
+        let is_closed = logins.is_err() || unsupported_restrictions(ingress).next().is_some();
+        Annotated { ingress, cluster, services, logins, is_closed }
+    });
+    let own: Vec<_> = own.collect();
     if own.is_empty() && !is_shared {
         return;
     }
@@ -171,7 +197,7 @@ pub(super) fn route(
         });
     }
     let unassigned = service.err();
-    let canaries = admitted.iter().filter(|ingress| ingress.is("canary") && !ingress.is_closed);
+    let canaries = admitted.iter().filter(|ingress| ingress.is("canary") && !ingress.is_restricted());
     let canaries = canaries.flat_map(Annotated::canaries).collect();
     for ingress in &admitted {
         let problems = unassigned.iter().cloned().chain(ingress.restrictions(&closed_hosts));
@@ -224,7 +250,8 @@ struct Annotated<'a> {
     ingress: &'a Ingress,
     cluster: &'a dyn Cluster,
     services: &'a IndexedServices<'a>,
-    /// Whether the Ingress has [`unsupported_restrictions`].
+    logins: &'a Result<Vec<Login>, String>,
+    /// Whether the Ingress has [`unsupported_restrictions`], or a login that cannot be set up.
     is_closed: bool,
 }
 
@@ -239,11 +266,20 @@ impl Annotated<'_> {
     }
 
     fn annotation(&self, name: &str) -> Option<&str> {
-        self.ingress.metadata.annotations.as_ref()?.get(&format!("{PREFIX}{name}")).map(String::as_str)
+        annotation(self.ingress, name)
     }
 
     fn is(&self, annotation: &str) -> bool {
         self.annotation(annotation) == Some("true")
+    }
+
+    /// A canary has the rule of another Ingress, so it cannot have a login of its own.
+    fn is_restricted(&self) -> bool {
+        self.is_closed || self.logins().next().is_some()
+    }
+
+    fn logins(&self) -> impl Iterator<Item = &Login> {
+        self.logins.iter().flatten()
     }
 
     fn list(&self, annotation: &str) -> Vec<String> {
@@ -272,6 +308,7 @@ impl Annotated<'_> {
         // Each rule gets its own copy of the annotations' values.
         let values = ANNOTATIONS.iter().filter_map(|name| self.annotation(name));
         let mut copied_bytes = budget::list_bytes(values.flat_map(|value| value.split(',')));
+        copied_bytes += self.logins().map(budget::login_bytes).sum::<usize>();
         if self.is("enable-cors") {
             let defaults = [CORS_ORIGINS, CORS_METHODS, CORS_HEADERS];
             copied_bytes += budget::list_bytes(defaults.into_iter().flat_map(|list| list.split(' ')));
@@ -356,7 +393,16 @@ impl Annotated<'_> {
             let name = closed_hosts.get(&(self.namespace(), host))?;
             Some(format!("the annotation {name} of another Ingress for the host {host:?}"))
         });
-        own.chain(of_others).take(MAX_PROBLEMS).map(problem).collect()
+        let login = match self.logins {
+            Err(reason) => Some(format!("{reason}; so the login admits nobody")),
+            Ok(logins) if self.is("canary") && !logins.is_empty() => Some(
+                "a canary has the login of the other Ingress, and gets no requests while it names its own"
+                    .into(),
+            ),
+            Ok(_) => None,
+        };
+        let login = login.map(|message| Problem::new(INVALID_LOGIN, message));
+        own.chain(of_others).take(MAX_PROBLEMS).map(problem).chain(login).collect()
     }
 
     /// Why some requests cannot be served.
@@ -492,7 +538,7 @@ impl Annotated<'_> {
     /// path to other rules, so all that it may match is closed.
     fn closed_rule(&self, path: &HTTPIngressPath, is_host_closed: bool) -> Option<Rule> {
         let is_closed = self.is_closed || is_host_closed;
-        if !is_closed && self.source_ranges().next().is_none() {
+        if !is_closed && !self.is_restricted() && self.source_ranges().next().is_none() {
             return None;
         }
         let mut matcher = by_path(self.path_match(path));
@@ -520,6 +566,13 @@ impl Annotated<'_> {
                 .as_ref()
                 .map(RouteLimits::from_annotations)
                 .unwrap_or_default(),
+            is_uncompressed: self
+                .ingress
+                .metadata
+                .annotations
+                .as_ref()
+                .and_then(|all| all.get(COMPRESS))
+                .is_some_and(|value| value == "false"),
             rules,
             ..Route::default()
         })
@@ -533,7 +586,9 @@ impl Annotated<'_> {
                 PathMatch::Regex { pattern: format!("^(?i:{value})"), length: value.len() }
             }
             // Other controllers read such a path as the start of a string, or as a pattern.
-            "ImplementationSpecific" if self.is_closed => expressions::by_literal_start(&value, value.len()),
+            "ImplementationSpecific" if self.is_restricted() => {
+                expressions::by_literal_start(&value, value.len())
+            }
             _ => PathMatch::Prefix(value),
         }
     }
@@ -547,7 +602,7 @@ impl Annotated<'_> {
         let seconds = self.annotation("proxy-read-timeout").and_then(|seconds| seconds.parse::<u64>().ok());
         Rule {
             matches: vec![by_path(path)],
-            filters: self.cors().into_iter().collect(),
+            filters: self.logins().cloned().map(Filter::Login).chain(self.cors()).collect(),
             backends,
             read_timeout_millis: seconds
                 .map(|seconds| seconds.saturating_mul(1000))
@@ -581,13 +636,8 @@ impl Annotated<'_> {
         let protocol = self.annotation("backend-protocol").unwrap_or_default().to_ascii_uppercase();
         let service = backend.service.as_ref().map(|reference| {
             let key = ObjectKey::new(self.namespace(), &reference.name);
-            let tls = matches!(protocol.as_str(), "HTTPS" | "GRPCS").then(|| BackendTls {
-                hostname: format!("{}.{}.svc", key.name, key.namespace),
-                alternative_names: Vec::new(),
-                uris: Vec::new(),
-                ca_certs: None,
-                is_unchecked: true,
-            });
+            let tls = matches!(protocol.as_str(), "HTTPS" | "GRPCS")
+                .then(|| BackendTls::unchecked(format!("{}.{}.svc", key.name, key.namespace)));
             let is_http2 = matches!(protocol.as_str(), "GRPC" | "GRPCS");
             BackendService { key, port: self.port(reference).unwrap_or(0), is_http2, tls }
         });

@@ -27,9 +27,12 @@ mod grants; // An index of ReferenceGrants.
 mod host_owners; // The namespace of each host name.
 mod hostnames;
 mod ingress; // Ingresses, as routes.
+mod ingress_login; // Their annotations for authentication.
 mod listeners; // The listeners of Gateways.
+mod login; // Passwords, and the verdicts of other services.
 mod objects; // The fields of the Gateway API that matter here.
 mod overflow; // Closes what is beyond the budget.
+mod passwords;
 mod references; // References between objects.
 pub mod route_check;
 mod service_ports; // An index of the ports of Services.
@@ -50,8 +53,13 @@ pub use ingress::{
     INGRESS_CONTROLLER, INGRESS_PORTS, INGRESS_SERVICE, class_of, is_own_class, unknown_annotations,
     unsupported_restrictions,
 };
+pub use ingress_login::SIGN_IN_VARIABLES;
 pub use listeners::leads_to_gateway;
+pub use login::{
+    Login, LoginProtocol, LoginService, LoginTarget, USER_HEADER, is_identity_header, password_secrets,
+};
 pub use objects::*;
+pub use passwords::{PasswordHash, Passwords, PasswordsError};
 pub use references::{ca_config_maps, is_certificate};
 pub use status::{Condition, Problem, merge_conditions, supported_features};
 pub use table::*;
@@ -68,6 +76,11 @@ use k8s_openapi::api::{
 
 /// The controller of the GatewayClasses that Naru serves.
 pub const GATEWAY_CONTROLLER: &str = "naru.dev/gateway";
+
+/// With the value `false`, this annotation of a route or an Ingress keeps gateways from compressing its responses.
+pub const COMPRESS: &str = "gateway.naru.dev/compress";
+/// The reason of a route's condition `ResolvedRefs` if one of its logins cannot be set up.
+pub const INVALID_LOGIN: &str = "InvalidLogin";
 
 /// The label of the Services that expose gateways. A Service without it is not ours, whatever its name.
 pub const MANAGED_BY: (&str, &str) = ("app.kubernetes.io/managed-by", "gateway-controller.naru.dev");
@@ -99,6 +112,8 @@ pub trait Cluster {
     fn certificate_problem(&self, secret: &ObjectKey) -> Option<String>;
     /// The CA certificates in a ConfigMap, in PEM.
     fn ca_certs(&self, config_map: &ObjectKey) -> Option<String>;
+    /// The users in one of the [`password_secrets`].
+    fn passwords(&self, secret: &ObjectKey) -> Result<Passwords, PasswordsError>;
 }
 
 /// The result of [`route`].
@@ -170,6 +185,7 @@ pub fn route(objects: &Objects, cluster: &dyn Cluster) -> Routing {
     let is_shared = entrance::is_shared(&settings, objects);
     ingress::route(objects, cluster, &owners, is_shared, &mut overflow, &mut routing);
     overflow.close_routes(&mut routing);
+    mark_tenants(&objects.namespaces, &mut routing.table);
     entrance::mark_listeners(&settings, is_shared, &mut routing.table);
     entrance::add_certificates(&settings, objects, &owners, &mut routing.table);
     let names = listeners
@@ -184,6 +200,18 @@ pub fn route(objects: &Objects, cluster: &dyn Cluster) -> Routing {
         }
     }
     routing
+}
+
+/// Sets [`Route::tenant_uid`]. The `namespaces` are ordered by name.
+fn mark_tenants(namespaces: &[Arc<Namespace>], table: &mut Table) {
+    for part in table.parts.values_mut() {
+        let Part::Route(route) = part else { continue };
+        let name = Some(route.namespace.as_str());
+        let index = namespaces.binary_search_by(|namespace| namespace.metadata.name.as_deref().cmp(&name));
+        let metadata = index.ok().map(|index| &namespaces[index].metadata);
+        let tenant = metadata.filter(|metadata| naru_model::tenant::is_tenant(&metadata.labels));
+        route.tenant_uid = tenant.and_then(|metadata| metadata.uid.clone());
+    }
 }
 
 /// Whether Naru serves the Gateways of this class.

@@ -187,7 +187,12 @@ fields! {
         request_redirect: Option<RedirectSpec>,
         url_rewrite: Option<RewriteSpec>,
         cors: Option<CorsSpec>,
+        external_auth: Option<ExternalAuthSpec>,
+        extension_ref: Option<LocalReference>,
     }
+    ExternalAuthSpec { protocol: String, backend_ref: BackendReference, http: HttpAuthSpec, forward_body: ForwardBody }
+    HttpAuthSpec { path: String, allowed_headers: Vec<String>, allowed_response_headers: Vec<String> }
+    ForwardBody { max_size: u32 }
     HeaderModifier { set: Vec<HeaderSpec>, add: Vec<HeaderSpec>, remove: Vec<String> }
     HeaderSpec { name: String, value: String }
     MirrorSpec { backend_ref: BackendReference, percent: Option<u32>, fraction: Option<Fraction> }

@@ -54,7 +54,7 @@ pub fn path(route: &ObjectKey) -> String {
     format!("/apis/{GROUP}/{VERSION}/namespaces/{}/routes/{}", route.namespace, route.name)
 }
 
-/// Identifies a route's spec, and its certificate and limits, whose annotations do not change the generation.
+/// Identifies a route's spec, and its certificate, limits and compression, whose annotations do not change the generation.
 pub fn version(route: &Meta) -> String {
     let secret = match CertificateSource::new(&route.annotations) {
         Some(CertificateSource::Secret(name)) => name,
@@ -63,5 +63,6 @@ pub fn version(route: &Meta) -> String {
     let limits = client_limits::ANNOTATIONS
         .map(|name| route.annotations.get(name).map_or("", String::as_str))
         .join(" ");
-    format!("{}/{}/{secret} {limits:.128}", route.uid, route.generation).trim_end().to_owned()
+    let compress = route.annotations.get(crate::COMPRESS).map_or("", String::as_str);
+    format!("{}/{}/{secret} {limits:.128} {compress:.5}", route.uid, route.generation).trim_end().to_owned()
 }

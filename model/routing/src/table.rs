@@ -11,7 +11,7 @@ use std::{
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use super::{client_limits::RouteLimits, host_owners::Domains, objects::ObjectKey};
+use super::{client_limits::RouteLimits, host_owners::Domains, login::Login, objects::ObjectKey};
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Table {
@@ -223,6 +223,9 @@ pub struct Route {
     /// The route's name in logs: `HTTPRoute shop/api`.
     pub name: String,
     pub namespace: String,
+    /// The uid of the namespace, if that is a tenant's. Gateways count the route's usage for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant_uid: Option<String>,
     /// The creation timestamp. Among routes that match equally well, the oldest wins.
     pub created: String,
     pub attachments: Vec<Attachment>,
@@ -231,6 +234,8 @@ pub struct Route {
     pub rules: Vec<Rule>,
     #[serde(default, skip_serializing_if = "RouteLimits::is_empty")]
     pub limits: RouteLimits,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_uncompressed: bool,
     /// The certificates with which the entrance serves the route's hosts. Plain HTTP is redirected while they are valid.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub certificates: Vec<Certificate>,
@@ -332,6 +337,14 @@ pub enum Filter {
         denominator: u32,
     },
     Cors(Cors),
+    /// Only in the filters of a rule. It comes before all others.
+    Login(Login),
+}
+
+impl Filter {
+    pub fn login(&self) -> Option<&Login> {
+        if let Self::Login(login) = self { Some(login) } else { None }
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -408,6 +421,13 @@ pub struct BackendTls {
     pub ca_certs: Option<CaBundle>,
     /// Whether certificate verification is skipped.
     pub is_unchecked: bool,
+}
+
+impl BackendTls {
+    /// Encrypts, and accepts any certificate, as ingress-nginx does.
+    pub(super) fn unchecked(hostname: String) -> Self {
+        Self { hostname, alternative_names: Vec::new(), uris: Vec::new(), ca_certs: None, is_unchecked: true }
+    }
 }
 
 /// The CA certificates of several ConfigMaps, serialized as one text in PEM.

@@ -28,6 +28,13 @@ impl Cluster for FakeCluster {
     fn ca_certs(&self, config_map: &ObjectKey) -> Option<String> {
         (config_map.name == "mebibyte").then(|| "a".repeat(1 << 20))
     }
+    fn passwords(&self, secret: &ObjectKey) -> Result<Passwords, PasswordsError> {
+        if secret.name == "staff" {
+            Passwords::parse("ann:{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g=")
+        } else {
+            Err(PasswordsError::NoSecret)
+        }
+    }
 }
 
 fn service(namespace: &str, name: &str, port: u16, node_port: u16) -> (ObjectKey, Arc<Service>) {

@@ -37,6 +37,9 @@ pub struct WasmOptions {
     /// The owner of the queues that guests send to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub queues: Option<String>,
+    /// Further Queues, by the names to which guests send.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub send_to: BTreeMap<String, String>,
     pub requests: RequestLimits,
     /// The time without requests after which the node unloads a service. `None` keeps it loaded.
     pub idle_timeout: Option<Duration>,
@@ -138,6 +141,7 @@ impl WasmOptions {
             "sqlite" => self.sqlite = Some(owner_name(text)?),
             "blobs" => self.blobs = Some(owner_name(text)?),
             "queues" => self.queues = Some(owner_name(text)?),
+            "send-to" => self.send_to = items(text).map(named_queue).collect::<Result<_, _>>()?,
             "task" => {
                 self.is_task = text.parse().map_err(|_| format!("\"{text}\" is neither true nor false"))?;
             }
@@ -152,7 +156,7 @@ impl WasmOptions {
                 return Err(
                     "it is none of max-requests-per-instance, max-concurrent-requests(-per-instance), \
                      request-memory-limit, request-cpu-limit, request-timeout, idle-timeout, \
-                     allowed-outbound-hosts, key-value-store(s), task, restore-point, sqlite, blobs and queues"
+                     allowed-outbound-hosts, key-value-store(s), task, restore-point, sqlite, blobs, queues and send-to"
                         .into(),
                 );
             }
@@ -180,6 +184,13 @@ fn duration(text: &str) -> Result<Duration, String> {
     let duration = parse_go(text).ok().and_then(|duration| Duration::try_from(duration).ok());
     let duration = duration.filter(|duration| !duration.is_zero());
     duration.ok_or_else(|| format!("\"{text}\" is not a duration above zero, such as 500ms or 30s"))
+}
+
+/// Reads `NAME=QUEUE`, or a `QUEUE` that guests call by its own name.
+fn named_queue(item: &str) -> Result<(String, String), String> {
+    let (name, queue) = item.split_once('=').unwrap_or((item, item));
+    let both = owner_name(name).ok().zip(owner_name(queue).ok());
+    both.ok_or_else(|| format!("\"{item:.100}\" is neither QUEUE nor NAME=QUEUE, such as mail=orders.mail"))
 }
 
 /// Checks the name of an owner of data, or of a blob store.
@@ -284,6 +295,15 @@ mod tests {
         let options = WasmOptions::from_annotations(&annotations, "web").unwrap();
         assert_eq!([options.sqlite, options.blobs, options.queues].map(Option::unwrap), ["a", "b", "c.d"]);
         assert!(["", ".a", "a/b"].iter().all(|name| WasmOptions::check("sqlite", name).is_err()));
+    }
+
+    #[test]
+    fn a_queue_is_sent_to_by_its_own_name_or_by_another() {
+        let annotations = HashMap::from([(format!("{PREFIX}send-to"), "a.b, mail=orders.mail".to_owned())]);
+        let expected =
+            [("a.b", "a.b"), ("mail", "orders.mail")].map(|(name, queue)| (name.into(), queue.into()));
+        assert_eq!(WasmOptions::from_annotations(&annotations, "web").unwrap().send_to, expected.into());
+        assert!(["a=", "=b", "a=b=c", "a/b"].iter().all(|item| WasmOptions::check("send-to", item).is_err()));
     }
 
     #[test]

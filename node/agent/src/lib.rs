@@ -1,8 +1,7 @@
 //! The node agent. It does the kubelet's job: it keeps the pods that are bound to its node running, and reports on them.
 //!
 //! The agent speaks the public Kubernetes API to the control plane, and CRI v1 with our data plane service to the runtime.
-//! So it can join any conformant cluster, and restarting it harms no workload: everything it knows is read back from those
-//! two.
+//! So restarting it harms no workload: everything it knows is read back from those two.
 //!
 //! Each pod has a task of its own (`lifecycle`). All pods share one watch, one stream of runtime events, one image puller and one
 //! writer of statuses.

@@ -86,6 +86,8 @@ pub struct PublishedGateways {
     pub default_gateway: bool,
     /// On the ports 80 and 443.
     pub ingresses: bool,
+    /// Where a node with a loopback address serves them, besides localhost. Other nodes serve all addresses of their hosts.
+    pub address: Option<IpAddr>,
 }
 
 /// The choice of the node API's port.

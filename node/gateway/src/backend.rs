@@ -155,7 +155,7 @@ impl Backends {
             } else {
                 None
             };
-            let _pending = port.count_request(local.is_some());
+            let pending = port.count_request(endpoint, local.is_some());
             // Workers do not speak TLS.
             if local.is_none()
                 && service.tls.is_none()
@@ -180,7 +180,11 @@ impl Backends {
                 watch.wait(client, &failed, progress, sending).await
             };
             let (may_resend, reason) = match outcome {
-                Some(Ok(response)) => return Ok(response),
+                // A replica that knows the length has done its work. One that streams is still busy.
+                Some(Ok(response)) if response.body().size_hint().exact().is_some() => return Ok(response),
+                Some(Ok(response)) => {
+                    return Ok(response.map(|body| BodyWith::new(body, pending).boxed_unsync()));
+                }
                 Some(Err(NoResponse { is_refused: true, reason })) => {
                     watch.report_refusal();
                     (request.is_whole(), reason)

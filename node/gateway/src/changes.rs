@@ -66,6 +66,7 @@ impl Changes {
                     changes.mirrors.extend(backend.service.clone().map(mirror));
                 }
                 Filter::Cors(cors) => changes.cors = Some(cors.clone()),
+                Filter::Login(_) => {}
             }
         }
         changes
@@ -88,6 +89,10 @@ impl Changes {
         let location = location(redirect, matched, seen);
         response.headers_mut().insert(header::LOCATION, HeaderValue::try_from(location).ok()?);
         Some(response)
+    }
+
+    pub fn has_cors(&self) -> bool {
+        self.cors.is_some()
     }
 
     pub fn has_rewrite(&self) -> bool {

@@ -72,7 +72,11 @@ impl Gateways {
                     let ready = match serde_json::from_slice::<Part>(&std::mem::take(&mut begun)) {
                         Ok(decoded) => {
                             unreadable.remove(&name);
-                            Some(ReadyPart::new(decoded, &self.shared.pools))
+                            Some(ReadyPart::new(
+                                decoded,
+                                &self.shared.pools,
+                                self.shared.network.telemetry().meter(),
+                            ))
                         }
                         Err(error) => {
                             tracing::warn!(entry = name, %error, "this runtime cannot read a change of routes");

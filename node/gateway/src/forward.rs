@@ -8,20 +8,14 @@ use std::{
     time::Duration,
 };
 
-use http::{
-    HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version, header,
-    request::Parts,
-};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version, header, request::Parts};
 use http_body::Body as _;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use hyper::{body::Incoming, upgrade::OnUpgrade};
 use hyper_util::rt::TokioIo;
 use naru_connections::BodyWith;
 use naru_network::ActiveRequest;
-use naru_records::{
-    CLIENT_HEADER, DELIVERY_TOKEN, MAX_MESSAGE_HEADER, REQUEST_ID, TraceId, failure_response, is_grpc,
-    is_reserved_path,
-};
+use naru_records::{MAX_MESSAGE_HEADER, REQUEST_ID, TraceId, failure_response, is_grpc, is_reserved_path};
 use naru_routing::{Retry, entrance};
 use naru_shares::Permit;
 use naru_tasks::event_loops;
@@ -35,10 +29,14 @@ use super::{
     backend_tls::GatewayCertificate,
     changes::{Changes, Origin, Seen, empty, full, is_preflight},
     client_limits::ClientPermit,
+    compression::Negotiation,
     connection::{Client, MAX_HEADERS},
     cookies,
+    headers::{correct_length, prepare, remove_connection_headers, upgrade_of},
+    login::{self, Denial, Identity, Visit},
+    metering::metered,
     paths::{MatchBudget, MatchedPath},
-    plain_path::{has_dot_elements, plain},
+    plain_path::{after_host, folded, has_dot_elements, plain},
     recording::Recording,
     relay::relay,
     resend::Resendable,
@@ -47,13 +45,11 @@ use super::{
     stalled_streams,
     time_limits::TimeLimits,
     trace::RequestTrace,
-    trusted_proxies::{FORWARDED_FOR, FORWARDED_HOST, FORWARDED_PORT, FORWARDED_PROTO, ForwardedUrl},
+    trusted_proxies::ForwardedUrl,
 };
 
 /// The maximum number of attempts at a request, whatever its route says.
 const MAX_ATTEMPTS: u32 = 10;
-
-const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
 /// An error response from the gateway itself. The client may see its text; details go to [`RequestTrace::set_reason`].
 #[derive(Clone, Copy)]
@@ -82,6 +78,7 @@ const CLOSED: RouteError = RouteError(
     StatusCode::SERVICE_UNAVAILABLE,
     "the route has an access rule that this gateway cannot enforce, or its namespace has too many routes",
 );
+const NO_VERDICT: RouteError = RouteError(StatusCode::SERVICE_UNAVAILABLE, "the login service does not work");
 const TOO_LARGE: RouteError = RouteError(StatusCode::PAYLOAD_TOO_LARGE, "the request is too large");
 const TOO_COSTLY: RouteError = RouteError(
     StatusCode::BAD_REQUEST,
@@ -109,6 +106,8 @@ struct Exchange<'a> {
     gateways: &'a Gateways,
     client: &'a Client,
     rule: &'a Rule,
+    /// The rule for the [folded] path, if that is another one that does not admit everybody. Its logins apply, too.
+    guard: Option<&'a Rule>,
     matched: &'a MatchedPath,
     seen: Seen<'a>,
     /// The host that a trusted proxy has named.
@@ -165,7 +164,7 @@ async fn route(
         return Err(NOT_LOCAL);
     }
     let uri = request.uri().clone();
-    let (rule, matched, seen, certificate) = {
+    let (rule, guard, matched, seen, certificate) = {
         let router = gateways.shared.router.load();
         let not_found = || RouteError(StatusCode::NOT_FOUND, "no route for this host and path");
         let port = router.port(client.node_port).ok_or_else(not_found)?;
@@ -185,14 +184,24 @@ async fn route(
         let find = |path: &str| listener.find(&host, path, &request, &budget);
         let found = find(request.uri().path());
         let other = plain(request.uri().path()).and_then(|path| find(&path));
+        let guard = folded(request.uri().path()).and_then(|path| find(&path));
+        let hidden = after_host(request.uri().path()).and_then(|path| find(&path));
         if budget.is_exceeded() {
             return Err(TOO_COSTLY);
         }
         let (rule, matched) = found.ok_or_else(not_found)?;
-        if other.is_some_and(|(other, _)| !Arc::ptr_eq(other, rule)) {
+        let is_guard = |other: &&Arc<Rule>| {
+            (other.is_closed || !other.logins.is_empty())
+                && other.namespace == rule.namespace
+                && !Arc::ptr_eq(other, rule)
+        };
+        if other.is_some_and(|(other, _)| !Arc::ptr_eq(other, rule))
+            || hidden.is_some_and(|(other, _)| is_guard(&other))
+        {
             return Err(RouteError(StatusCode::BAD_REQUEST, "the path has another route once it is decoded"));
         }
-        (Arc::clone(rule), matched, seen, port.backend_certificate.clone())
+        let guard = guard.map(|(guard, _)| guard).filter(is_guard);
+        (Arc::clone(rule), guard.cloned(), matched, seen, port.backend_certificate.clone())
     };
     let counters = gateways.shared.routes.of(&rule.route);
     let (tracer, name) = (gateways.shared.network.telemetry().gateway_tracer(), counters.name().cloned());
@@ -201,6 +210,11 @@ async fn route(
     let exceeded = admitted.as_ref().err().copied();
     let permit = admit(&rule, client);
     let has_share = permit.is_some();
+    // A tenant does not pay for a flood that its limits keep out.
+    let meter = rule.meter.as_ref().filter(|_| has_share && exceeded.is_none());
+    if let Some(meter) = meter {
+        meter.add_request();
+    }
     let active = Arc::new(InFlight {
         request: ActiveRequest::begin([counters]),
         _client_permit: admitted.unwrap_or_default(),
@@ -210,6 +224,7 @@ async fn route(
         gateways,
         client,
         rule: &rule,
+        guard: guard.as_deref(),
         matched: &matched,
         seen,
         forwarded_host: forwarded.host.as_ref(),
@@ -259,6 +274,9 @@ async fn route(
     if let Some(record) = record {
         record.set_route(&rule.route);
     }
+    if let Some(meter) = meter {
+        response = metered(response, meter);
+    }
     if version == Version::HTTP_2 {
         response = response.map(|body| stalled_streams::watch(body, &rule.shares.stalled_streams));
     }
@@ -287,7 +305,7 @@ impl Exchange<'_> {
     /// Handles the request as the rule says.
     async fn follow(&self, request: Request<Incoming>) -> Result<Response<Body>, RouteError> {
         let (rule, address) = (self.rule, self.address().ip());
-        if rule.is_closed {
+        if rule.is_closed || self.guard.is_some_and(|guard| guard.is_closed) {
             return Err(CLOSED);
         }
         if rule
@@ -297,15 +315,40 @@ impl Exchange<'_> {
         {
             return Err(RouteError(StatusCode::FORBIDDEN, "this address may not use the route"));
         }
-        let (parts, body) = request.into_parts();
+        let (mut parts, body) = request.into_parts();
         let origin = Origin::of(&parts.headers).filter(|_| !is_preflight(&parts));
+        for rule in self.rules() {
+            login::remove_forged(&mut parts.headers, &rule.identity_headers);
+        }
+        let mut identity = None;
+        // A preflight request has no credentials. With CORS, it gets to no backend either.
+        if self.rules().any(|rule| !rule.logins.is_empty())
+            && !(rule.changes.has_cors() && is_preflight(&parts))
+        {
+            // Boxed, so that all other requests stay small.
+            match Box::pin(self.log_in(&parts)).await {
+                Ok(found) => identity = Some(found),
+                Err(Denial::Unavailable(reason)) => {
+                    self.trace.set_reason(reason);
+                    return Err(NO_VERDICT);
+                }
+                Err(Denial::Response(mut response)) => {
+                    remove_connection_headers(response.headers_mut());
+                    correct_length(&mut response, parts.method == Method::HEAD);
+                    rule.changes.change_response(origin.as_ref(), response.headers_mut());
+                    *response.version_mut() = Version::HTTP_11;
+                    return Ok(*response);
+                }
+            }
+        }
         if let Some(mut response) = rule.changes.direct_response(&parts, self.matched, self.seen) {
             rule.changes.change_response(origin.as_ref(), response.headers_mut());
             return Ok(response);
         }
         let limits = TimeLimits::from_now(rule.timeout, None);
         let is_head = parts.method == Method::HEAD;
-        let forwarding = self.forward(parts, body);
+        let compression = rule.is_compressed.then(|| Negotiation::begin(&mut parts));
+        let forwarding = self.forward(parts, body, identity.as_deref());
         let (mut response, target) = match limits {
             Some(limits) => {
                 let (response, target) = limits.wait(forwarding).await.ok_or(LATE)??;
@@ -320,7 +363,33 @@ impl Exchange<'_> {
         rule.backends[target].changes.change_response(origin.as_ref(), response.headers_mut());
         rule.changes.change_response(origin.as_ref(), response.headers_mut());
         *response.version_mut() = Version::HTTP_11;
-        Ok(response)
+        for (name, cookie) in identity.iter().flat_map(|identity| &identity.cookies) {
+            response.headers_mut().append(name, cookie.clone());
+        }
+        Ok(match compression {
+            Some(compression) => compression.finish(response, &rule.shares.encoders),
+            None => response,
+        })
+    }
+
+    fn rules(&self) -> impl Iterator<Item = &Rule> {
+        self.guard.into_iter().chain([self.rule])
+    }
+
+    async fn log_in(&self, parts: &Parts) -> Result<Box<Identity>, Denial> {
+        let mut request = parts.clone();
+        request.extensions.clear();
+        if let Some(certificate) = &self.certificate {
+            request.extensions.insert(certificate.clone());
+        }
+        prepare(&mut request, self.client, self.seen, self.forwarded_host, None);
+        let (gateways, node_port) = (self.gateways, self.client.node_port);
+        let visit = Visit { gateways, node_port, client: self.address(), host: self.seen.host, request };
+        let mut identity = Box::default();
+        for rule in self.rules() {
+            visit.pass(rule, &mut identity).await?;
+        }
+        Ok(identity)
     }
 
     /// Returns whether a cookie was dropped. The listener is looked up again, so that no request keeps an old table in memory.
@@ -337,7 +406,12 @@ impl Exchange<'_> {
     }
 
     /// Returns the response, and the index of the backend that sent it.
-    async fn forward(&self, mut parts: Parts, body: Incoming) -> Result<(Response<Body>, usize), RouteError> {
+    async fn forward(
+        &self,
+        mut parts: Parts,
+        body: Incoming,
+        identity: Option<&Identity>,
+    ) -> Result<(Response<Body>, usize), RouteError> {
         let rule = self.rule;
         if rule.backends.is_empty() {
             return Err(RouteError(StatusCode::INTERNAL_SERVER_ERROR, "the route has no backend"));
@@ -354,6 +428,10 @@ impl Exchange<'_> {
             parts.extensions.insert(certificate.clone());
         }
         prepare(&mut parts, self.client, self.seen, self.forwarded_host, upgrade);
+        // Only now, since the visitor's `Connection` could name them for removal.
+        if let Some(identity) = identity {
+            identity.add_to(&mut parts.headers);
+        }
         if let Some(max) = rule.max_body_bytes.filter(|_| client_upgrade.is_some()) {
             parts.headers.insert(MAX_MESSAGE_HEADER, max.into());
         }
@@ -475,6 +553,7 @@ impl Exchange<'_> {
         let protocol = response.headers().get(header::UPGRADE);
         let is_websocket = protocol.is_some_and(|name| name.as_bytes().eq_ignore_ascii_case(b"websocket"));
         let (connection, route_request) = (self.client.connection.request(), Arc::clone(self.active));
+        let meter = self.rule.meter.clone();
         // The socket keeps counting for its event loop, or all would end up on the first. This cannot fail: the loops are running.
         let _ = self.gateways.shared.event_loops.spawn(event_loops::own(), async move {
             let upgraded = tokio::try_join!(client_upgrade, backend_upgrade);
@@ -484,7 +563,14 @@ impl Exchange<'_> {
             *route_request.permit.lock() = None;
             match upgraded {
                 Ok((client, backend)) => {
-                    relay(TokioIo::new(client), TokioIo::new(backend), &session, is_websocket).await;
+                    relay(
+                        TokioIo::new(client),
+                        TokioIo::new(backend),
+                        &session,
+                        is_websocket,
+                        meter.as_deref(),
+                    )
+                    .await;
                 }
                 Err(error) => tracing::debug!(%error, "a connection did not change its protocol"),
             }
@@ -524,8 +610,11 @@ pub async fn stream(
     let Some(service) = rule.choose().and_then(|(target, _)| target.service.as_ref()) else { return };
     let _active =
         (client.connection.request(), ActiveRequest::begin([gateways.shared.routes.of(&rule.route)]));
+    if let Some(meter) = &rule.meter {
+        meter.add_request();
+    }
     if let Some((backend, session)) = gateways.shared.backends.connect(service, client.address.ip()).await {
-        relay(stream, backend, &session, false).await;
+        relay(stream, backend, &session, false, rule.meter.as_deref()).await;
     }
 }
 
@@ -577,173 +666,4 @@ fn plain_name(host: &str) -> Option<&str> {
     let is_plain = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.');
     (!name.is_empty() && name.bytes().all(is_plain) && port.bytes().all(|byte| byte.is_ascii_digit()))
         .then_some(name)
-}
-
-/// The protocol to which an HTTP/1.1 client wants to upgrade its connection.
-fn upgrade_of(request: &Parts) -> Option<HeaderValue> {
-    let protocol = request.headers.get(header::UPGRADE)?;
-    let names = request.headers.get_all(header::CONNECTION).iter().filter_map(|names| names.to_str().ok());
-    let is_requested =
-        names.flat_map(|names| names.split(',')).any(|name| name.trim().eq_ignore_ascii_case("upgrade"));
-    // A client that offers HTTP/2 this way can go on with HTTP/1.1.
-    let is_http2 = protocol.to_str().ok()?.split(',').any(|name| name.trim().eq_ignore_ascii_case("h2c"));
-    (is_requested && !is_http2 && request.version == Version::HTTP_11).then(|| protocol.clone())
-}
-
-/// Prepares the client's request for forwarding.
-fn prepare(
-    parts: &mut Parts,
-    client: &Client,
-    seen: Seen<'_>,
-    forwarded_host: Option<&HeaderValue>,
-    upgrade: Option<HeaderValue>,
-) {
-    let wants_trailers =
-        parts.headers.get(header::TE).is_some_and(|te| te.as_bytes().eq_ignore_ascii_case(b"trailers"));
-    remove_connection_headers(&mut parts.headers);
-    let headers = &mut parts.headers;
-    if parts.version == Version::HTTP_2 {
-        join_cookies(headers);
-    }
-    if wants_trailers {
-        headers.insert(header::TE, HeaderValue::from_static("trailers"));
-    }
-    if let Some(upgrade) = upgrade {
-        headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
-        headers.insert(header::UPGRADE, upgrade);
-    }
-    let host = parts.uri.authority().and_then(|authority| HeaderValue::from_str(authority.as_str()).ok());
-    if let Some(host) = host {
-        headers.insert(header::HOST, host);
-    }
-    // From here on, the header alone names the host: filters may change it.
-    if parts.uri.authority().is_some()
-        && let Some(path) = parts.uri.path_and_query().cloned()
-    {
-        parts.uri = path.into();
-    }
-    // Clients could forge these headers.
-    headers.remove(CLIENT_HEADER);
-    headers.remove(DELIVERY_TOKEN);
-    let forged: Vec<HeaderName> = headers.keys().filter(|name| poses_as_forwarded(name)).cloned().collect();
-    for name in forged {
-        headers.remove(name);
-    }
-    headers.reserve(5);
-    headers.insert(REAL_IP, client.address_header.clone());
-    headers.insert(FORWARDED_FOR, client.address_header.clone());
-    headers.insert(FORWARDED_PROTO, HeaderValue::from_static(if seen.is_tls { "https" } else { "http" }));
-    headers.insert(FORWARDED_PORT, seen.port.into());
-    if let Some(host) = forwarded_host.or(headers.get(header::HOST)).cloned() {
-        headers.insert(FORWARDED_HOST, host);
-    }
-}
-
-/// Whether a server may read this header in place of one that the gateway sets. Some prefer `Forwarded`, and those with CGI's
-/// variables cannot tell `_` from `-`.
-fn poses_as_forwarded(name: &HeaderName) -> bool {
-    let name = name.as_str();
-    if !name.contains('_') {
-        return name == "forwarded";
-    }
-    let name = name.replace('_', "-");
-    [REAL_IP, FORWARDED_FOR, FORWARDED_PROTO, FORWARDED_PORT, FORWARDED_HOST]
-        .iter()
-        .any(|own| own.as_str() == name)
-}
-
-/// Clients with HTTP/2 may send each cookie in a header of its own. Applications expect one (RFC 9113, section 8.2.3).
-fn join_cookies(headers: &mut HeaderMap) {
-    let cookies = headers.get_all(header::COOKIE);
-    if cookies.iter().nth(1).is_none() {
-        return;
-    }
-    let cookies: Vec<&[u8]> = cookies.iter().map(HeaderValue::as_bytes).collect();
-    if let Ok(joined) = HeaderValue::try_from(cookies.join(b"; ".as_slice())) {
-        headers.insert(header::COOKIE, joined);
-    }
-}
-
-/// Removes the hop-by-hop headers.
-fn remove_connection_headers(headers: &mut HeaderMap) {
-    let is_hop_by_hop = |name: &&HeaderName| {
-        let name = name.as_str();
-        matches!(
-            name,
-            "connection" | "keep-alive" | "proxy-connection" | "te" | "transfer-encoding" | "upgrade"
-        )
-    };
-    let mut hop_by_hop: Vec<HeaderName> = headers.keys().filter(is_hop_by_hop).cloned().collect();
-    if hop_by_hop.contains(&header::CONNECTION) {
-        let lists = headers.get_all(header::CONNECTION).iter().filter_map(|names| names.to_str().ok());
-        // The usual `keep-alive` is covered above, and parsing it would allocate.
-        let listed = lists
-            .filter(|names| *names != "keep-alive")
-            .flat_map(|names| names.split(',').filter_map(|name| name.trim().parse().ok()));
-        // These two headers are never hop-by-hop, and removing them would change the message's meaning.
-        hop_by_hop.extend(listed.filter(|name| ![header::HOST, header::CONTENT_LENGTH].contains(name)));
-    }
-    // The chunks have decided where the body ends (RFC 9112, section 6.3).
-    if hop_by_hop.contains(&header::TRANSFER_ENCODING) && headers.contains_key(header::TRANSFER_ENCODING) {
-        hop_by_hop.push(header::CONTENT_LENGTH);
-    }
-    for name in hop_by_hop {
-        headers.remove(name);
-    }
-}
-
-/// Leaves one `Content-Length` (RFC 9110, section 8.6), and makes it agree with a body of a known length.
-///
-/// The HTTP server enforces the header only for other bodies. A guest could otherwise append a forged response to its own, or
-/// take the next one as its body, on a connection that a proxy also uses for other tenants.
-fn correct_length(response: &mut Response<Body>, is_head: bool) {
-    // The header of these describes a body that is not sent.
-    let is_sent = !is_head && response.status() != StatusCode::NOT_MODIFIED;
-    let known = response.body().size_hint().exact().filter(|_| is_sent);
-    if let header::Entry::Occupied(mut lengths) = response.headers_mut().entry(header::CONTENT_LENGTH) {
-        let digits = lengths.get().to_str().ok().filter(|text| !text.starts_with(['+', '0']));
-        let named = digits.and_then(|digits| digits.parse::<u64>().ok());
-        let length = known
-            .filter(|known| named != Some(*known))
-            .map_or_else(|| lengths.get().clone(), HeaderValue::from);
-        lengths.insert(length);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_response_cannot_name_another_length_than_its_body_has() {
-        for (is_head, status, named, expected) in [
-            (false, 200, &["0"][..], &["4"][..]),
-            (false, 200, &["100"], &["4"]),
-            (false, 200, &["4", "+9"], &["4"]),
-            (false, 200, &["+4"], &["4"]),
-            (false, 200, &[], &[]),
-            (true, 200, &["100", "100"], &["100"]),
-            (false, 304, &["100"], &["100"]),
-        ] {
-            let head = Response::builder().status(status);
-            let head = named.iter().fold(head, |head, length| head.header(header::CONTENT_LENGTH, *length));
-            let mut response = head.body(full(&"body".into())).unwrap();
-            correct_length(&mut response, is_head);
-            let lengths: Vec<_> = response.headers().get_all(header::CONTENT_LENGTH).iter().collect();
-            assert_eq!(lengths, expected, "{named:?}");
-        }
-    }
-
-    #[test]
-    fn other_spellings_of_the_headers_about_the_client_are_forged() {
-        for (name, expected) in [
-            ("forwarded", true),
-            ("x_real_ip", true),
-            ("x-forwarded_for", true),
-            ("x_api_key", false),
-            ("accept", false),
-        ] {
-            assert_eq!(poses_as_forwarded(&HeaderName::from_static(name)), expected, "{name}");
-        }
-    }
 }

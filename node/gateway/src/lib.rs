@@ -20,6 +20,7 @@ mod backend_tls; // TLS with backends.
 mod changes; // Applies route filters.
 mod client_certificates;
 mod client_limits; // The requests and connections of each client.
+mod compression;
 mod connection; // Serves client connections.
 mod cookies; // Tenants' cookies for shared domains.
 mod datagrams; // UDP listeners.
@@ -28,8 +29,11 @@ mod feed; // The table, as the agent sends it.
 mod forward; // Routes and forwards one request.
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
+mod headers; // Those that are added and removed.
 mod hosts; // Look-ups by hostname.
 mod https; // Redirects to HTTPS, and ACME's challenges.
+mod login; // Passwords, and the verdicts of other services.
+mod metering; // The bytes of tenants' responses.
 mod mirror; // Copies of requests.
 mod paths; // Look-ups by path.
 mod plain_path; // Ambiguous paths.

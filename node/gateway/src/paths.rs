@@ -3,7 +3,7 @@
 use std::{cell::Cell, cmp::Reverse, sync::Arc};
 
 use ahash::AHashMap;
-use http::{HeaderName, Method, Request};
+use http::{HeaderName, Method, Request, header};
 use naru_routing::{Expression, Match, PathMatch, ValueMatch};
 
 use super::router::Rule;
@@ -190,7 +190,14 @@ impl Candidate {
     fn fits<B>(&self, request: &Request<B>, budget: &MatchBudget) -> bool {
         let has_header = |(name, value): &(HeaderName, Value)| {
             let found = request.headers().get(name).and_then(|found| found.to_str().ok());
-            found.is_some_and(|found| value.is(found, budget))
+            match value {
+                // HTTP/2 has the host in the URL. A value without a port stands for all, as a route's hostname does.
+                Value::Exact(host) if name == header::HOST && !host.contains(':') => {
+                    let named = request.uri().host().or_else(|| found?.split(':').next());
+                    named.is_some_and(|named| named.trim_end_matches('.').eq_ignore_ascii_case(host))
+                }
+                _ => found.is_some_and(|found| value.is(found, budget)),
+            }
         };
         let has_parameter = |(name, value): &(String, Value)| {
             let query = request.uri().query().unwrap_or_default();

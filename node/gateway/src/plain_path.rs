@@ -23,6 +23,36 @@ pub fn plain(path: &str) -> Option<String> {
     (plain != path).then_some(plain)
 }
 
+/// The path as the most lenient servers read it: in any case, with `\` for `/`, and without the parameters after a `;`. `None`
+/// if that is its [plain] form.
+pub fn folded(path: &str) -> Option<String> {
+    if !path.bytes().any(|byte| byte.is_ascii_uppercase() || b"%;\\".contains(&byte)) {
+        return None;
+    }
+    let decoded = plain(path).unwrap_or_else(|| path.to_owned());
+    Some(fold(&decoded)).filter(|folded| *folded != decoded)
+}
+
+/// The [folded] path that a parser of URLs finds in `//host/path`.
+pub fn after_host(path: &str) -> Option<String> {
+    let host = path.strip_prefix('/')?.strip_prefix(['/', '\\'])?.trim_start_matches(['/', '\\']);
+    let rest = &host[host.find(['/', '\\']).unwrap_or(host.len())..];
+    Some(fold(plain(rest).as_deref().unwrap_or(rest)))
+}
+
+fn fold(decoded: &str) -> String {
+    let lower = decoded.to_ascii_lowercase().replace("%5c", "/").replace("%3b", ";");
+    let mut segments = Vec::new();
+    for segment in lower.split(['/', '\\']).filter_map(|segment| segment.split(';').next()) {
+        match segment {
+            "" | "." => {}
+            ".." => _ = segments.pop(),
+            name => segments.push(name),
+        }
+    }
+    format!("/{}", segments.join("/"))
+}
+
 fn decoded(digits: &str) -> Option<char> {
     let letter = char::from(u8::from_str_radix(digits, 16).ok()?);
     (letter.is_ascii_alphanumeric() || "-._~/".contains(letter)).then_some(letter)
@@ -43,6 +73,26 @@ mod tests {
     fn escapes_are_decoded_once_and_slashes_merged() {
         assert_eq!(plain("//%61dmin%2f/x").as_deref(), Some("/admin/x"));
         assert_eq!(["/a/b", "/%2561", "/caf%C3%A9", "/100%", "/%é"].map(plain), [const { None }; 5]);
+    }
+
+    #[test]
+    fn each_lenient_reading_of_a_path_is_folded() {
+        for path in [
+            "/Admin/x",
+            "/%41dmin/x",
+            "/admin;a=b/x",
+            "/;/admin/x",
+            "/admin\\x",
+            "/admin%5Cx",
+            "/a/..\\admin/x",
+            "/a\\%2E.\\admin/x",
+        ] {
+            assert_eq!(folded(path).as_deref(), Some("/admin/x"), "{path}");
+        }
+        assert_eq!([folded("/admin/x"), after_host("/a/admin/x")], [None, None]);
+        for path in ["//host/admin/x", "/\\/host\\%41dmin/x"] {
+            assert_eq!(after_host(path).as_deref(), Some("/admin/x"), "{path}");
+        }
     }
 
     #[test]

@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use naru_telemetry::TenantMeter;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 
 use super::backend::BackendSession;
@@ -21,22 +22,23 @@ const READ_BYTES: usize = 16 << 10;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns when both directions have ended, or the backend's host is lost. Unlike other protocols, a WebSocket has no use
-/// for a half-closed connection.
+/// for a half-closed connection. `meter` gets the bytes that go to the client.
 pub async fn relay(
     client: impl AsyncRead + AsyncWrite,
     backend: impl AsyncRead + AsyncWrite,
     session: &BackendSession,
     is_websocket: bool,
+    meter: Option<&TenantMeter>,
 ) {
     let (from_client, to_client) = tokio::io::split(client);
     let (from_backend, to_backend) = tokio::io::split(backend);
     let backend_closed = tokio::sync::Notify::new();
     let download = async {
-        let result = copy(from_backend, to_client).await;
+        let result = copy(from_backend, to_client, meter).await;
         backend_closed.notify_one();
         result
     };
-    let both = async { tokio::try_join!(download, copy(from_client, to_backend)) };
+    let both = async { tokio::try_join!(download, copy(from_client, to_backend, None)) };
     let half_closed = async {
         backend_closed.notified().await;
         tokio::time::sleep(CLOSE_TIMEOUT).await;
@@ -53,7 +55,11 @@ pub async fn relay(
     }
 }
 
-async fn copy(mut reader: impl AsyncRead + Unpin, mut writer: impl AsyncWrite + Unpin) -> io::Result<()> {
+async fn copy(
+    mut reader: impl AsyncRead + Unpin,
+    mut writer: impl AsyncWrite + Unpin,
+    meter: Option<&TenantMeter>,
+) -> io::Result<()> {
     loop {
         let read = poll_fn(|context| {
             let mut buffer = [MaybeUninit::uninit(); READ_BYTES];
@@ -67,5 +73,8 @@ async fn copy(mut reader: impl AsyncRead + Unpin, mut writer: impl AsyncWrite + 
         }
         writer.write_all(&bytes).await?;
         writer.flush().await?;
+        if let Some(meter) = meter {
+            meter.add_bytes_sent(bytes.len());
+        }
     }
 }

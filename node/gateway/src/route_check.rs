@@ -5,7 +5,8 @@ use std::time::Duration;
 use http::Request;
 use naru_network::Protocol;
 use naru_routing::{
-    INGRESS_PORTS, INGRESS_SERVICE, Match, Part, PathMatch, Route, default_gateway, is_wildcard, part_name,
+    Filter, INGRESS_PORTS, INGRESS_SERVICE, Login, LoginTarget, Match, Part, PathMatch, Route,
+    default_gateway, is_wildcard, part_name,
     route_check::{ClosedPort, RouteQuery, RouteState},
 };
 use tokio::time::Instant;
@@ -54,6 +55,17 @@ impl Gateways {
             for listener in self.open_listeners(&router, &attachment.listener)? {
                 check_hosts(route, &attachment.hostnames, listener)?;
             }
+        }
+        let logins = route.rules.iter().flat_map(|rule| &rule.filters).filter_map(Filter::login);
+        for login in logins {
+            if let Login::Service(login) = login
+                && let LoginTarget::Service(service) = &login.target
+            {
+                self.check_service((&service.key.namespace, &service.key.name), service.port)?;
+            }
+        }
+        if route.rules.iter().any(|rule| rule.is_closed) {
+            return Err(RouteState::Pending("a rule is closed: see the route's status".to_owned()));
         }
         let backends = route.rules.iter().flat_map(|rule| &rule.backends);
         backends.filter(|backend| backend.weight > 0).try_for_each(|backend| match &backend.service {

@@ -14,6 +14,7 @@ use naru_routing::{
     Backend, BackendService, EntranceRules, Expression, HostOwner, HostRules, INGRESS_SERVICE, Match,
     ObjectKey, Options, Part, Protocol, Retry, Route, default_gateway, is_wildcard, source_range,
 };
+use naru_telemetry::{Meter, TenantMeter};
 
 use super::{
     Body,
@@ -24,6 +25,7 @@ use super::{
     connection::Client,
     hosts::Hosts,
     https::{self, CHALLENGE_PATH, HttpsHosts},
+    login::{self, Login},
     paths::{MatchBudget, MatchedPath, Paths},
     shares::{GatewayPools, NamespaceShares},
     tls::Identity,
@@ -88,8 +90,14 @@ pub struct Rule {
     pub route: String,
     pub namespace: String,
     pub shares: Arc<NamespaceShares>,
+    /// `None` unless the route is a tenant's.
+    pub meter: Option<Arc<TenantMeter>>,
     /// The valid regular expressions of the rule's matches, by pattern.
     pub expressions: BTreeMap<String, Arc<Expression>>,
+    pub logins: Vec<Login>,
+    /// Those of all the route's logins. Visitors cannot send them.
+    pub identity_headers: Arc<[String]>,
+    pub is_compressed: bool,
     pub changes: Changes,
     pub backends: Vec<Target>,
     pub timeout: Option<Duration>,
@@ -124,12 +132,17 @@ pub struct ReadyPart {
 }
 
 impl ReadyPart {
-    pub fn new(part: Part, pools: &GatewayPools) -> Self {
+    pub fn new(part: Part, pools: &GatewayPools, meter: &Meter) -> Self {
         let rules = match &part {
             Part::Route(route) => {
                 let shares = pools.shares(&route.namespace);
                 let limiter = Arc::new(ClientLimiter::new(&pools.clients, &route.name, route.limits));
-                route.rules.iter().map(|rule| Arc::new(Rule::new(route, rule, &shares, &limiter))).collect()
+                let identity_headers = login::identity_headers(route).into();
+                route
+                    .rules
+                    .iter()
+                    .map(|rule| Arc::new(Rule::new(route, rule, &shares, meter, &limiter, &identity_headers)))
+                    .collect()
             }
             Part::Listener(_) => Vec::new(),
         };
@@ -405,15 +418,24 @@ impl Listener {
         request: &Request<B>,
         budget: &MatchBudget,
     ) -> Option<(&Arc<Rule>, MatchedPath)> {
-        // The rules for the host itself were admitted when they were added.
-        let exact = self.hosts.exact(host).and_then(|paths| paths.find(path, request, budget));
-        let found = exact.or_else(|| {
+        let found = self.find_exact(host, path, request, budget).or_else(|| {
             let mut matches =
                 self.hosts.wildcards(host).filter_map(|paths| paths.find(path, request, budget));
             matches.find(|(rule, _)| self.admits(host, &rule.namespace))
         });
         // A namespace with which the host is shared could otherwise get a certificate for it.
         found.filter(|(rule, _)| !path.starts_with(CHALLENGE_PATH) || !self.is_foreign(host, &rule.namespace))
+    }
+
+    /// Searches only the rules for the host itself, which were admitted when they were added.
+    pub fn find_exact<B>(
+        &self,
+        host: &str,
+        path: &str,
+        request: &Request<B>,
+        budget: &MatchBudget,
+    ) -> Option<(&Arc<Rule>, MatchedPath)> {
+        self.hosts.exact(host)?.find(path, request, budget)
     }
 
     pub fn stream(&self, host: &str) -> Option<&Arc<Rule>> {
@@ -448,7 +470,9 @@ impl Rule {
         route: &Route,
         spec: &naru_routing::Rule,
         shares: &Arc<NamespaceShares>,
+        meter: &Meter,
         limiter: &Arc<ClientLimiter>,
+        identity_headers: &Arc<[String]>,
     ) -> Self {
         let compile = |pattern: &str| {
             let compiled = Expression::new(pattern)
@@ -459,7 +483,11 @@ impl Rule {
             route: route.name.clone(),
             namespace: route.namespace.clone(),
             shares: Arc::clone(shares),
+            meter: route.tenant_uid.as_deref().map(|uid| meter.tenant(uid)),
             expressions: spec.matches.iter().flat_map(Match::patterns).filter_map(compile).collect(),
+            logins: Login::all_in(&spec.filters),
+            identity_headers: Arc::clone(identity_headers),
+            is_compressed: !route.is_uncompressed,
             changes: Changes::new(&spec.filters),
             backends: spec.backends.iter().map(Target::new).collect(),
             timeout: spec.timeout_millis.map(Duration::from_millis),
@@ -524,6 +552,10 @@ impl Target {
 mod tests {
     use super::*;
 
+    fn ready(part: Part) -> ReadyPart {
+        ReadyPart::new(part, &GatewayPools::default(), &Meter::default())
+    }
+
     fn route(rule: naru_routing::Rule) -> Route {
         let attachment =
             naru_routing::Attachment { listener: "http".to_owned(), hostnames: vec![String::new()] };
@@ -545,14 +577,14 @@ mod tests {
             backend_certificate: None,
             options: Options::default(),
         };
-        ReadyPart::new(Part::Listener(listener), &GatewayPools::default())
+        ready(Part::Listener(listener))
     }
 
     fn rule(weights: &[u32]) -> Arc<Rule> {
         let backends =
             weights.iter().map(|weight| Backend { weight: *weight, service: None, filters: vec![] });
         let route = route(naru_routing::Rule { backends: backends.collect(), ..Default::default() });
-        ReadyPart::new(Part::Route(route), &GatewayPools::default()).rules.remove(0)
+        ready(Part::Route(route)).rules.remove(0)
     }
 
     #[test]
@@ -568,7 +600,7 @@ mod tests {
                 rules: vec![naru_routing::Rule::default()],
                 ..Route::default()
             };
-            parts.insert(name.to_owned(), ReadyPart::new(Part::Route(route), &GatewayPools::default()));
+            parts.insert(name.to_owned(), ready(Part::Route(route)));
         }
         let router = Router::new(&parts, &HashMap::new());
         let listener = router.port(30443).unwrap().listener("db.example.com").unwrap();
@@ -587,7 +619,6 @@ mod tests {
             namespaces,
             ..HostOwner::default()
         });
-        let ready = |part| ReadyPart::new(part, &GatewayPools::default());
         let mut parts = BTreeMap::from([("http".to_owned(), ready(Part::Listener(http)))]);
         for (namespace, prefix, hostnames) in [
             ("a", "/shop", &["a.test", "web.a.localhost"][..]),
@@ -636,7 +667,7 @@ mod tests {
                 Backend { weight, service: Some(service), filters: vec![] }
             });
             let spec = naru_routing::Rule { backends: backends.into(), has_canary, ..Default::default() };
-            let rule = ReadyPart::new(Part::Route(route(spec)), &GatewayPools::default()).rules.remove(0);
+            let rule = ready(Part::Route(route(spec))).rules.remove(0);
             let chosen = rule.choose_with_fallback(|service| service.key.name == "web" || is_ready);
             let (_, index) = chosen.expect("one backend has a weight");
             assert_eq!(index, expected, "has_canary: {has_canary}, is_ready: {is_ready}");
@@ -648,10 +679,8 @@ mod tests {
         let path = naru_routing::PathMatch::Regex { pattern: "^/[ab]*a[ab]{500}$".to_owned(), length: 1 };
         let matches = vec![Match { path, method: None, headers: Vec::new(), query: Vec::new() }];
         let route = Part::Route(route(naru_routing::Rule { matches, ..Default::default() }));
-        let parts = BTreeMap::from([
-            ("http".to_owned(), listener(Protocol::Http)),
-            ("r".to_owned(), ReadyPart::new(route, &GatewayPools::default())),
-        ]);
+        let parts =
+            BTreeMap::from([("http".to_owned(), listener(Protocol::Http)), ("r".to_owned(), ready(route))]);
         let find = |length: usize| {
             let (router, budget) = (Router::new(&parts, &HashMap::new()), MatchBudget::default());
             let listener = router.port(30443).unwrap().listener("a").unwrap();

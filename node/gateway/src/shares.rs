@@ -12,7 +12,7 @@ use naru_shares::{Exhausted, Permit, Pool, Share};
 use parking_lot::Mutex;
 
 use super::{
-    client_limits::ClientCounts, connection::MAX_CONNECTIONS, mirror::MAX_COPIES,
+    client_limits::ClientCounts, compression::MAX_ENCODERS, connection::MAX_CONNECTIONS, mirror::MAX_COPIES,
     stalled_streams::MAX_STALLED,
 };
 
@@ -32,6 +32,7 @@ pub struct GatewayPools {
     stalled_streams: Pool,
     copies: Pool,
     recorded_bytes: Pool,
+    encoders: Pool,
     pub clients: Arc<ClientCounts>,
 }
 
@@ -45,6 +46,7 @@ pub struct NamespaceShares {
     pub stalled_streams: Share,
     pub copies: Share,
     pub recorded_bytes: Share,
+    pub encoders: Share,
 }
 
 /// The namespaces that have requests in flight on a connection. Each pays for it once. Locked for a look-up.
@@ -66,6 +68,7 @@ impl Default for GatewayPools {
             stalled_streams: Pool::new("stalled HTTP/2 streams", MAX_STALLED),
             copies: Pool::new("mirrored requests", MAX_COPIES),
             recorded_bytes: Pool::new("bytes for retries", MAX_RECORDED_BYTES),
+            encoders: Pool::new("compressed responses", MAX_ENCODERS),
             clients: Arc::default(),
         }
     }
@@ -86,6 +89,7 @@ impl GatewayPools {
             stalled_streams: self.stalled_streams.share(namespace),
             copies: self.copies.share(namespace),
             recorded_bytes: self.recorded_bytes.share(namespace),
+            encoders: self.encoders.share(namespace),
         })
     }
 }

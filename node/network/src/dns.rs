@@ -23,6 +23,7 @@ use hickory_proto::{
         rdata::{A, AAAA, CNAME, PTR, SOA, SRV},
     },
 };
+use naru_routing::default_gateway::{NAMESPACE, SERVICE};
 use naru_shares::Pool;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -128,7 +129,14 @@ async fn handle(network: &Network, client: IpAddr, bytes: &[u8], is_tcp: bool) -
     }
     let [pending] = query.queries.as_slice() else { return refuse(ResponseCode::FormErr) };
     let name = pending.name().to_ascii().to_ascii_lowercase();
-    let records = network.with_zone(Some(client), |zone| resolver::records(zone, name.trim_end_matches('.')));
+    let records = network.with_zone(Some(client), |zone| {
+        let name = name.trim_end_matches('.');
+        // Such names lead to the default Gateway, so that a server can call the URL that `naru deploy` has printed.
+        if name.ends_with(".localhost") {
+            return resolver::records(zone, &format!("{SERVICE}.{NAMESPACE}.svc.{}", zone.domain()));
+        }
+        resolver::records(zone, name)
+    });
     if records == Records::External {
         return match forward(&upstreams(network, &name), bytes, is_tcp).await {
             Some(encoded) => Some(encoded),
@@ -423,6 +431,18 @@ mod tests {
             response.metadata.response_code,
             response.answers.iter().map(|record| record.data.to_string()).collect(),
         )
+    }
+
+    #[tokio::test]
+    async fn names_under_localhost_lead_to_the_default_gateway() {
+        let network = Network::new();
+        let key = naru_protocol::dataplane::ServiceKey { namespace: NAMESPACE.into(), name: SERVICE.into() };
+        network.commit(None, vec![service(SERVICE, "127.64.0.9", |service| service.key = Some(key))]);
+        check(&network, "shop.localhost.", RecordType::A, "NoError shop.localhost.=127.64.0.9").await;
+        assert_eq!(
+            lookup(&network, "a.b.localhost.", RecordType::AAAA).await,
+            (ResponseCode::NoError, vec![])
+        );
     }
 
     #[tokio::test]

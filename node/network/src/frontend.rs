@@ -26,8 +26,10 @@ use super::{
 
 /// The largest number of clients that a port remembers for session affinity.
 const MAX_CLIENTS: usize = 65_536;
+/// The most endpoints whose loads one choice compares.
+const MAX_COMPARED: usize = 32;
 
-/// A port of a service or a node. It spreads connections over the usable endpoints, round-robin.
+/// A port of a service or a node. It spreads connections and requests over the usable endpoints.
 #[derive(Debug, Default)]
 pub struct Frontend {
     targets: RwLock<Targets>,
@@ -162,6 +164,7 @@ impl Frontend {
         if targets.has_endpoints() && self.asleep().is_some() {
             *self.woke_at.lock() = Some(Instant::now());
         }
+        self.load.set_endpoints(targets.by_side().into_iter().flatten().copied());
         *self.targets.write() = targets;
         *self.gateway_tokens.write() = None;
         self.wanted_at.lock().take_if(|_| self.asleep().is_none());
@@ -261,14 +264,14 @@ impl Frontend {
         }
         let is_local = self.load.prefers_local(local, remote);
         let side = if is_local { &here } else { &endpoints };
-        round_robin(&self.next_by_side[usize::from(is_local)], side, |endpoint| {
+        self.least_busy(&self.next_by_side[usize::from(is_local)], side, |endpoint| {
             here.binary_search(&endpoint).is_ok() == is_local && is_usable(endpoint)
         })
     }
 
-    /// Counts a gateway's request until its response begins.
-    pub fn count_request(&self, is_local: bool) -> PendingRequest<'_> {
-        self.load.add(is_local)
+    /// Counts a gateway's request.
+    pub fn count_request(&self, endpoint: SocketAddr, is_local: bool) -> PendingRequest {
+        self.load.add(endpoint, is_local)
     }
 
     pub(super) fn choose_among(
@@ -290,7 +293,9 @@ impl Frontend {
             return None;
         }
         let endpoints = targets.endpoints_for(client);
-        let Some(timeout) = targets.affinity else { return round_robin(&self.next, endpoints, &is_usable) };
+        let Some(timeout) = targets.affinity else {
+            return self.least_busy(&self.next, endpoints, &is_usable);
+        };
         let mut clients = self.clients.lock();
         let remembered = clients
             .get(&client)
@@ -298,7 +303,7 @@ impl Frontend {
                 now.duration_since(*used) < timeout && endpoints.contains(endpoint) && is_usable(*endpoint)
             })
             .map(|(endpoint, _)| *endpoint);
-        let endpoint = remembered.or_else(|| round_robin(&self.next, endpoints, &is_usable))?;
+        let endpoint = remembered.or_else(|| self.least_busy(&self.next, endpoints, &is_usable))?;
         if clients.len() >= MAX_CLIENTS && !clients.contains_key(&client) {
             clients.retain(|_, (_, used)| now.duration_since(*used) < timeout);
             if clients.len() >= MAX_CLIENTS {
@@ -309,27 +314,37 @@ impl Frontend {
         Some(endpoint)
     }
 
+    /// The endpoint with the fewest requests in flight. Those with equally many take turns.
+    fn least_busy(
+        &self,
+        next: &AtomicUsize,
+        endpoints: &[SocketAddr],
+        is_usable: impl Fn(SocketAddr) -> bool,
+    ) -> Option<SocketAddr> {
+        // The counter is read once: other threads advance it, and could make this one miss the only usable endpoint.
+        let first = next.fetch_add(1, Ordering::Relaxed).checked_rem(endpoints.len())?;
+        let in_turn = endpoints[first..].iter().chain(&endpoints[..first]).copied().enumerate();
+        let mut best: Option<(usize, usize, SocketAddr)> = None;
+        for (skipped, endpoint) in in_turn.filter(|(_, endpoint)| is_usable(*endpoint)).take(MAX_COMPARED) {
+            let candidate = (self.load.of(endpoint), skipped, endpoint);
+            best = Some(best.map_or(candidate, |best| best.min(candidate)));
+            if candidate.0 == 0 {
+                break;
+            }
+        }
+        let Some((_, skipped, endpoint)) = best else {
+            next.fetch_sub(1, Ordering::Relaxed); // No endpoint was chosen, so the rotation stays.
+            return None;
+        };
+        if skipped > 0 {
+            next.fetch_add(skipped, Ordering::Relaxed);
+        }
+        Some(endpoint)
+    }
+
     pub(super) fn targets(&self) -> Targets {
         self.targets.read().clone()
     }
-}
-
-fn round_robin(
-    next: &AtomicUsize,
-    endpoints: &[SocketAddr],
-    is_usable: impl Fn(SocketAddr) -> bool,
-) -> Option<SocketAddr> {
-    // The counter is read once: other threads advance it, and could make this one miss the only usable endpoint.
-    let first = next.fetch_add(1, Ordering::Relaxed).checked_rem(endpoints.len())?;
-    let in_turn = endpoints[first..].iter().chain(&endpoints[..first]).copied();
-    let Some((skipped, endpoint)) = in_turn.enumerate().find(|(_, endpoint)| is_usable(*endpoint)) else {
-        next.fetch_sub(1, Ordering::Relaxed); // No endpoint was chosen, so the rotation stays.
-        return None;
-    };
-    if skipped > 0 {
-        next.fetch_add(skipped, Ordering::Relaxed);
-    }
-    Some(endpoint)
 }
 
 #[cfg(test)]
@@ -357,7 +372,11 @@ mod tests {
         frontend.set(Targets { local: ["127.0.0.1:2".parse().unwrap()].into(), ..frontend.targets() });
         let choose = || frontend.choose_nearby(client(1), |_| true, |_| true).map(|endpoint| endpoint.port());
         assert_eq!([choose(), choose()], [Some(2); 2]);
-        let begin = |_| choose().map(|port| (port, frontend.count_request(port == 2))).unwrap();
+        let begin = |_| {
+            choose()
+                .map(|port| (port, frontend.count_request(([127, 0, 0, 1], port).into(), port == 2)))
+                .unwrap()
+        };
         let (ports, pending): (Vec<_>, Vec<_>) = (0..7).map(begin).unzip();
         assert_eq!(ports, [2, 1, 3, 2, 1, 3, 2]);
         drop(pending);
@@ -367,6 +386,18 @@ mod tests {
         assert_eq!(frontend.choose_nearby(client(1), |_| true, |endpoint| endpoint.port() != 2), None);
         frontend.set(Targets { affinity: Some(Duration::from_secs(1)), ..frontend.targets() });
         assert_eq!(choose(), None);
+    }
+
+    #[test]
+    fn a_busy_endpoint_is_passed_over_also_after_a_change_of_the_others() {
+        let frontend = frontend(&["127.0.0.1:1", "127.0.0.1:2"], None);
+        let choose = || frontend.choose(client(1), &[]).unwrap();
+        let slow = frontend.count_request(choose(), false);
+        assert_eq!([choose(), choose()].map(|endpoint| endpoint.port()), [2, 2]);
+        set(&frontend, &["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"], None);
+        assert!((0..6).all(|_| choose().port() != 1));
+        drop(slow);
+        assert!((0..3).any(|_| choose().port() == 1));
     }
 
     #[test]

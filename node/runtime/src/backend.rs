@@ -35,7 +35,7 @@ use super::{
     sandbox::{Sandbox, host_name},
 };
 
-/// The directory with an application's own files. A volume of its claim there gets the files of a Linux image.
+/// The directory with an application's own files. A volume of its claim at or below it gets the files of a Linux image.
 pub(super) const PROJECT_DIR: &str = "/app";
 
 /// Runs containers of one kind.
@@ -248,6 +248,11 @@ pub(super) trait RunningContainer: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Whether it gets the deliveries to paths below `/.naru`, whichever port of its pod they are for.
+    fn takes_pod_deliveries(&self) -> bool {
+        false
+    }
+
     /// Serves the delivery of a Queue to one of [`Self::http_ports`]. The guest has `timeout` to respond.
     ///
     /// # Errors
@@ -292,6 +297,8 @@ pub(super) enum ExitReason {
     OutOfMemory,
     /// The container's worker process was killed, has crashed or hung.
     WorkerLost,
+    /// The runtime has stopped a new server, because its start was refused a write.
+    WriteRefused,
     /// The container exited while no runtime was running.
     Unknown,
 }
@@ -306,6 +313,8 @@ pub(super) struct ExitStatus {
     pub finished_at: SystemTime,
     /// Whether some of the container's output could not be written to its log.
     pub has_lost_output: bool,
+    /// The container's CPU time since its start. Zero if it is unknown.
+    pub cpu_time: Duration,
 }
 
 /// The resource usage of a container. Times and counts are cumulative since its start. Values that its backend does not

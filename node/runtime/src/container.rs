@@ -3,7 +3,10 @@
 use std::{
     collections::HashMap,
     path::PathBuf,
-    sync::{Arc, atomic::AtomicU64},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
 };
 
 use k8s_cri::v1::{
@@ -12,6 +15,7 @@ use k8s_cri::v1::{
 use naru_files::deleted_files::DeletedFile;
 use naru_oci_fallback::Lease;
 use naru_streaming::command_log;
+use naru_telemetry::CpuMeter;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -20,6 +24,7 @@ use super::{
     backend::{Backend, CreatedContainer, ExitReason, ExitStatus, RunningContainer},
     clock::{nanoseconds, now},
     error::shortened,
+    project_files::WRITE_REFUSED,
     sandbox::Sandbox,
 };
 
@@ -47,6 +52,10 @@ pub(super) struct Container {
     pub created_at: i64,
     /// The container's CPU time at the last sample.
     pub cpu_nanoseconds: AtomicU64,
+    /// `None` unless the container is a tenant's.
+    pub cpu_meter: Option<CpuMeter>,
+    /// Whether it has yet to pass its [start check](crate::start_check).
+    pub is_unchecked: AtomicBool,
     /// Serializes updates of the limits.
     updating: tokio::sync::Mutex<()>,
     /// These locks are held briefly, never over `.await`.
@@ -100,6 +109,7 @@ impl Container {
             new;
         Self {
             id,
+            cpu_meter: sandbox.tenant_meter().map(CpuMeter::new),
             sandbox,
             metadata: config.metadata.unwrap_or_default(),
             labels: config.labels,
@@ -115,6 +125,7 @@ impl Container {
             backend,
             created_at: now(),
             cpu_nanoseconds: AtomicU64::default(),
+            is_unchecked: AtomicBool::new(false),
             updating: tokio::sync::Mutex::default(),
             resources: Mutex::new(config.linux.and_then(|linux| linux.resources)),
             phase: Mutex::new(Phase::Created(created)),
@@ -134,6 +145,7 @@ impl Container {
     ) -> Self {
         Self {
             id: status.id,
+            cpu_meter: sandbox.tenant_meter().map(CpuMeter::adopted),
             sandbox,
             metadata: status.metadata.unwrap_or_default(),
             labels: status.labels,
@@ -149,6 +161,7 @@ impl Container {
             backend,
             created_at: status.created_at,
             cpu_nanoseconds: AtomicU64::default(),
+            is_unchecked: AtomicBool::new(false),
             updating: tokio::sync::Mutex::default(),
             resources: Mutex::new(status.resources.and_then(|resources| resources.linux)),
             phase: Mutex::new(phase),
@@ -196,6 +209,9 @@ impl Container {
     }
 
     pub(super) fn set_exited(&self, status: ExitStatus) {
+        if let Some(meter) = &self.cpu_meter {
+            meter.record(status.cpu_time);
+        }
         let started_at = match &*self.phase() {
             Phase::Running { since, .. } => *since,
             _ => self.created_at,
@@ -208,6 +224,7 @@ impl Container {
             ExitReason::Error => "Error",
             ExitReason::OutOfMemory => "OOMKilled",
             ExitReason::WorkerLost => naru_protocol::WORKER_LOST,
+            ExitReason::WriteRefused => WRITE_REFUSED,
             ExitReason::Unknown => "Unknown",
         };
         let reason = reason.to_owned();
@@ -233,7 +250,9 @@ impl Container {
     pub(super) fn status(&self) -> cri::ContainerStatus {
         let state = self.state();
         // Read between the two, so that a container that fails to initialize never seems to have succeeded.
-        let is_initializing = self.running().is_some_and(|running| running.is_initializing());
+        let is_initializing = self
+            .running()
+            .is_some_and(|running| running.is_initializing() || self.is_unchecked.load(Ordering::SeqCst));
         let (started_at, exited) = self.history();
         let mut status = cri::ContainerStatus {
             id: self.id.clone(),

@@ -16,6 +16,7 @@ use hyper_util::rt::TokioIo;
 use naru_connections::{BodyWith, real_address};
 use naru_network::{ActiveRequest, Protocol};
 use naru_protocol::dataplane::{DeliverRequest, Responded, TimedOut, deliver_response::Outcome};
+use naru_records::is_reserved_path;
 use naru_shares::Pool;
 use naru_wasi_shim::{HttpBody, NetworkError};
 use tokio::{
@@ -89,8 +90,10 @@ async fn send(
     limit: Duration,
     request: Request<HttpBody>,
 ) -> Result<Response<HttpBody>, NetworkError> {
-    let service =
-        pods.running_members(sandbox).into_iter().find(|running| running.http_ports().contains(&port));
+    let is_reserved = is_reserved_path(request.uri().path());
+    let service = pods.running_members(sandbox).into_iter().find(|running| {
+        running.http_ports().contains(&port) || (is_reserved && running.takes_pod_deliveries())
+    });
     match service {
         Some(service) => service.deliver(request, limit).await,
         None => send_over_tcp(pods, own_port(pods, sandbox, port)?, request).await,

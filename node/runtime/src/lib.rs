@@ -50,12 +50,15 @@ mod oom_killer; // Kills WebAssembly containers before the kernel kills their wo
 mod pods; // All sandboxes and containers.
 mod process; // Locks, socket, parent process.
 mod project_files; // Warns of refused writes among an application's own files.
+mod refused_write; // Recognizes a refused write in a log.
 mod sandbox; // The record of a pod.
 mod settings;
+mod start_check; // Fails a new Linux server whose start was refused a write.
 mod streaming_server; // The URLs of CRI's Exec, Attach and PortForward.
 mod streams; // exec and attach.
 mod telemetry; // Queries of the telemetry API, and the node's collector.
 mod unkept_files; // Warns of files that an application writes outside its volumes.
+mod usage; // Meters the CPU time of tenants, and saves their usage.
 mod warnings; // Warning events of pods.
 mod wasm; // Runs WebAssembly containers.
 
@@ -223,6 +226,7 @@ async fn serve_until(
         never = log_archive::keep_collecting(&pods) => match never {},
         never = log_archive::keep_flushing(pods.network.telemetry()) => match never {},
         never = log_archive::keep_saving_clock(&settings.data_dir) => match never {},
+        never = usage::keep_metering(&pods) => match never {},
         never = unkept_files::run(&pods) => match never {},
         never = oom_killer::run(&pods) => match never {},
         Some(never) = OptionFuture::from(host.as_ref().map(|host| host.keep_repaired(&pods, &wasm.warnings))) => {
@@ -251,7 +255,11 @@ async fn serve_until(
     {
         tracing::warn!(%error, "the node leaves routes or rules behind");
     }
-    tokio::join!(log_archive::close(pods.network.telemetry()), pods.network.telemetry().shut_down());
+    tokio::join!(
+        usage::close(&pods, &settings.data_dir),
+        log_archive::close(pods.network.telemetry()),
+        pods.network.telemetry().shut_down()
+    );
     let has_linux = pods.sandboxes().iter().any(|sandbox| sandbox.linux.initialized());
     if let Some(agent_dir) = settings.agent_dir.filter(|_| !has_linux) {
         memory_dir::remove(&agent_dir);
@@ -314,6 +322,7 @@ async fn open(
         network.allow_link_local();
     }
     log_archive::open(network.telemetry(), &settings.data_dir).await;
+    usage::open(network.telemetry(), &settings.data_dir).await;
     telemetry::configure_tracing(network.telemetry());
     let images = images.map_err(RuntimeError::Images)?;
     let broker = key_value::KeyValueBroker::new(settings.kubelet_address.is_some());

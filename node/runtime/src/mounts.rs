@@ -5,6 +5,7 @@
 //! other paths are the node's own and can be opened again at any time.
 
 use std::{
+    collections::HashMap,
     fs::{self, File},
     io::{self, Read as _},
     os::{
@@ -94,9 +95,17 @@ pub(super) fn is_whole_volume(mount: &cri::Mount) -> bool {
 }
 
 pub(super) fn is_message_file(config: &cri::ContainerConfig, mount: &cri::Mount) -> bool {
+    message_file(&config.annotations, std::slice::from_ref(mount)).is_some()
+}
+
+/// The host's path of the termination message of a container with these annotations and mounts.
+pub(super) fn message_file<'a>(
+    annotations: &HashMap<String, String>,
+    mounts: &'a [cri::Mount],
+) -> Option<&'a Path> {
+    let mount = mounts.iter().rfind(|mount| annotations.get(MESSAGE_PATH) == Some(&mount.container_path))?;
     // A pod can mount a volume at this path, too. Its host path may lead through links that the pod has chosen.
-    config.annotations.get(MESSAGE_PATH) == Some(&mount.container_path)
-        && !mount.host_path.contains(ROOT_ENDS)
+    (!mount.host_path.contains(ROOT_ENDS)).then(|| Path::new(&mount.host_path))
 }
 
 /// If `mount` is the container's termination message file, creates it empty and world-writable.

@@ -9,7 +9,7 @@ use std::{
     io,
     net::IpAddr,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -32,7 +32,7 @@ use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
 use super::{
     address_move::AddressMove,
-    backend::{Backend, CheckpointRequest, CreateRequest, CreatedContainer, RunningContainer},
+    backend::{Backend, CheckpointRequest, CreateRequest, CreatedContainer, ExitReason, RunningContainer},
     clock::now,
     container::{Container, NewContainer},
     drain,
@@ -42,6 +42,7 @@ use super::{
     linux::{Linux, PodPlugins, SandboxNetwork},
     log_tail, messages, project_files,
     sandbox::{Sandbox, is_host_network},
+    start_check::{StartCheck, StartFailure},
     warnings::Warnings,
 };
 
@@ -336,7 +337,7 @@ impl Pods {
             tables.names.insert(container_name(&sandbox, &container.metadata), container.id.clone());
             tables.members.entry(sandbox.id.clone()).or_default().push(container.id.clone());
             if let Some(running) = container.running() {
-                Arc::clone(self).watch(Arc::clone(&container), running);
+                Arc::clone(self).watch(Arc::clone(&container), running, None);
             }
             tables.containers.insert(container.id.clone(), container);
         }
@@ -699,6 +700,8 @@ impl Pods {
             }
         };
         container.sandbox.recorder.record_container_start(Timestamp(container.created_at as u64));
+        let check = StartCheck::of(&container);
+        container.is_unchecked.store(check.is_some(), Ordering::SeqCst);
         container.runs(running.clone());
         if !container.sandbox.has_shortcuts() {
             running.end_shortcuts(); // The pod may have lost them while this container started.
@@ -710,7 +713,7 @@ impl Pods {
             // The sandbox was stopped at this moment, and may not have seen this container.
             self.tasks.spawn(terminate(Arc::clone(&container), FORCED));
         }
-        self.watch(container, running);
+        self.watch(container, running, check);
         Ok(())
     }
 
@@ -752,22 +755,46 @@ impl Pods {
         std::future::pending().await
     }
 
+    /// Announces a container as started again when it has passed its check. Returns only if it fails.
+    async fn check_start(&self, container: &Container, check: Option<StartCheck>) -> StartFailure {
+        if let Some(check) = check {
+            if let Err(failure) = check.run(container, &self.network, &self.warnings).await {
+                return failure;
+            }
+            container.is_unchecked.store(false, Ordering::SeqCst);
+            self.send_event(&container.sandbox.id, &container.id, ContainerEventType::ContainerStartedEvent);
+        }
+        std::future::pending().await
+    }
+
     /// Records the traffic of a running container, and its exit when it happens. The task is not among
     /// [`Self::tasks`]: it lasts as long as the container, which may outlive this process.
-    fn watch(self: Arc<Self>, container: Arc<Container>, running: Arc<dyn RunningContainer>) {
+    fn watch(
+        self: Arc<Self>,
+        container: Arc<Container>,
+        running: Arc<dyn RunningContainer>,
+        check: Option<StartCheck>,
+    ) {
         if let Some(address) = container.sandbox.own_address {
             self.network.traffic(address.into()).set_recorder(&container.sandbox.recorder);
         }
         project_files::warn_of_conflicts(&container, &self.warnings);
         tokio::spawn(async move {
-            let status = tokio::select! {
-                status = running.wait() => status,
+            let outcome = tokio::select! {
+                status = running.wait() => Ok(status),
+                failure = self.check_start(&container, check) => Err(failure),
                 never = self.report_initialization(&container, &*running) => match never {},
                 never = self.report_idleness(&container, &*running) => match never {},
             };
+            let status = match outcome {
+                Ok(status) => status,
+                Err(failure) => failure.stop(&container, &*running).await,
+            };
             drop(running);
             log_tail::finish(&container).await;
-            project_files::warn_of_refusal(&container, 0, &self.warnings).await;
+            if status.reason != ExitReason::WriteRefused {
+                project_files::warn_of_refusal(&container, 0, &self.warnings).await;
+            }
             container.set_exited(status);
             self.record_idleness(&container.sandbox);
             self.send_event(&container.sandbox.id, &container.id, ContainerEventType::ContainerStoppedEvent);

@@ -57,7 +57,8 @@ pub(super) async fn respond(pods: &Pods, query: TelemetryQuery) -> Result<Vec<u8
                 return Ok(serde_json::to_vec(&imports).expect("all keys are strings"));
             }
         }
-        TelemetryQuery::Workloads { .. } | TelemetryQuery::Requests { .. } => {}
+        TelemetryQuery::Workloads { .. } | TelemetryQuery::Requests { .. } | TelemetryQuery::Usage { .. } => {
+        }
     }
     let telemetry = pods.network.telemetry().clone();
     tokio::task::spawn_blocking(move || {

@@ -128,7 +128,7 @@ fn is_database(path: &Path) -> io::Result<bool> {
     Ok(SQLITE_HEADERS.iter().any(|start| header.starts_with(start)))
 }
 
-fn is_cache_or_log(path: &Path) -> bool {
+pub fn is_cache_or_log(path: &Path) -> bool {
     CACHE_AND_LOG_DIRS.iter().any(|dir| path.ends_with(dir))
 }
 

@@ -3,8 +3,8 @@
 //! Containers and the data plane write through a [`PodRecorder`] or [`ContainerRecorder`]. A request takes one lock, that of
 //! its workload; text is made when somebody reads it.
 //!
-//! Invariants: all of it together takes at most 84 MiB (40 for the buffers, 16 for spans that wait for their export, 20 for
-//! log lines on their way to the disk); a
+//! Invariants: all of it together takes at most 92 MiB (40 for the buffers, 16 for spans that wait for their export, 20 for
+//! log lines on their way to the disk, 8 for tenants' usage that waits for the control plane); a
 //! workload without requests and log lines has no buffers; nothing here makes a request wait for a collector or a disk.
 //!
 //! Not here: making records (`naru-records`), and merging those of several nodes (the API server).
@@ -18,6 +18,7 @@ mod drops; // Counts what was dropped.
 mod health_checks; // Their lines in access logs.
 mod histogram;
 mod intervals; // Requests over time.
+mod meter; // What tenants use.
 mod metrics; // Prometheus' text.
 mod otlp; // Exports spans.
 mod peers; // Who calls whom.
@@ -42,6 +43,7 @@ use store::Store;
 use workload::Origin;
 
 pub use histogram::DurationsByStatus;
+pub use meter::{CpuMeter, Meter, TenantMeter, UnstoredUsage};
 pub use metrics::{RequestCounts, TrafficSample, TrafficSamples};
 pub use otlp::{ResponseBody, TraceSettings, TraceSettingsError, Tracer, Transport, TransportError};
 pub use recorder::{ApplicationPod, ContainerRecorder, PodRecorder};
@@ -52,6 +54,7 @@ pub struct Telemetry {
     store: Arc<Store>,
     archive: Arc<OnceLock<Arc<Archive>>>,
     export_budget: Arc<ExportBudget>,
+    meter: Arc<Meter>,
     node: Arc<OnceLock<NodeTracing>>,
 }
 
@@ -78,6 +81,10 @@ impl Telemetry {
     /// Writes the queued log lines of applications to the disk. Blocks. After an error, they stay queued.
     pub fn flush_archive(&self) -> io::Result<()> {
         self.archive.get().map_or(Ok(()), |archive| archive.flush(&Clock::system().history()))
+    }
+
+    pub fn meter(&self) -> &Meter {
+        &self.meter
     }
 
     pub fn gateway_tracer(&self) -> Option<&Tracer> {
@@ -134,7 +141,7 @@ impl Telemetry {
 
     /// The response to a query of the API server, as JSON. Imports are those of containers that have exited.
     pub fn query(&self, query: &TelemetryQuery) -> Vec<u8> {
-        query::respond(&self.store, self.archive.get(), query, Timestamp::now())
+        query::respond(&self.store, self.archive.get(), &self.meter, query, Timestamp::now())
     }
 
     /// The metrics of requests in the text format of OpenMetrics, without its last line.

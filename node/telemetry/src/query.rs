@@ -5,12 +5,16 @@ use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
-use naru_model::telemetry::{self as api, EntryRange, TelemetryQuery};
+use naru_model::{
+    telemetry::{self as api, EntryRange, TelemetryQuery},
+    usage::Hour,
+};
 use naru_records::{Span, Timestamp, Trigger};
 use serde::Serialize;
 
 use crate::{
     archive::Archive,
+    meter::Meter,
     store::Store,
     workload::{LogEntry, Records, RequestEntry, Workload},
 };
@@ -21,6 +25,7 @@ const MAX_RESPONSE: usize = 8 << 20;
 pub fn respond(
     store: &Store,
     archive: Option<&Arc<Archive>>,
+    meter: &Meter,
     query: &TelemetryQuery,
     now: Timestamp,
 ) -> Vec<u8> {
@@ -64,6 +69,10 @@ pub fn respond(
         }
         TelemetryQuery::Imports { namespace, name } => {
             array(read(store, namespace, name, |records| records.imports().to_vec()).into_iter())
+        }
+        TelemetryQuery::Usage { last_stored } => {
+            meter.sweep(Hour::of_millis(now.micros() / 1000));
+            serde_json::to_vec(&meter.batch(*last_stored)).expect("all keys are strings")
         }
     }
 }

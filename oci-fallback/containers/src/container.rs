@@ -97,6 +97,9 @@ pub struct ExitStatus {
     /// Whether some output could not be written to the log. Monitors of earlier builds do not say.
     #[serde(default)]
     pub has_lost_output: bool,
+    /// The CPU time of the container's cgroup, which is removed after the exit. Zero for other processes, and if it is unknown.
+    #[serde(default)]
+    pub cpu_nanoseconds: u64,
     pub finished_at: SystemTime,
 }
 
@@ -119,7 +122,7 @@ impl Container {
         &self.known.identity
     }
 
-    /// The files in [`ContainerSpec::project_mount`] that keep a container's content, although the image has new content for them.
+    /// The files in [`ContainerSpec::project`] that keep a container's content, although the image has new content for them.
     pub fn conflicting_files(&self) -> &[PathBuf] {
         &self.known.conflicting_files
     }
@@ -430,6 +433,7 @@ impl ExitStatus {
             is_oom_killed: false,
             is_lost: true,
             has_lost_output: false,
+            cpu_nanoseconds: 0,
             finished_at: SystemTime::now(),
         }
     }

@@ -69,8 +69,8 @@ pub use error::Error;
 pub use exec::{ExecOutput, ExecProcess, ExecSpec};
 pub use namespaces::{Namespaces, NamespacesSpec};
 pub use spec::{
-    Capabilities, ContainerSpec, Device, Mount, MountSource, Namespace, Propagation, Resources, Rlimit,
-    RootFs, Seccomp, Stdin, TerminalSize, User,
+    Capabilities, ContainerSpec, Device, Mount, MountSource, Namespace, ProjectMounts, Propagation,
+    Resources, Rlimit, RootFs, Seccomp, Stdin, TerminalSize, User,
 };
 pub use streams::{Attached, Reader, Terminal, Writer};
 pub use user::Identity;

@@ -16,6 +16,7 @@ use crate::{
     ContainerSpec, Error, Identity, MountSource,
     error::Tried,
     image_volumes::{normalized, path_of},
+    project_volume::RECORD_FILE,
     rootfs,
 };
 
@@ -144,13 +145,14 @@ impl Copier {
     }
 }
 
-/// Whether `dir`, which is at `inside` in its volume, has nothing but mount points and an unfinished copy.
+/// Whether `dir`, which is at `inside` in its volume, has nothing but mount points, the record of their files, and an unfinished copy.
 fn is_new(dir: &Path, inside: &Path, mount_points: &[&Path]) -> io::Result<bool> {
     let dir = open_dir(dir)?;
     for entry in fs::read_dir(path_of(&dir))? {
         let entry = entry?;
         let path = inside.join(entry.file_name());
         let is_expected = path == Path::new(COPYING)
+            || path == Path::new(RECORD_FILE)
             || mount_points.contains(&path.as_path())
             || (is_above(&path, mount_points)
                 && entry.file_type()?.is_dir()

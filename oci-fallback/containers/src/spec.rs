@@ -32,10 +32,8 @@ pub struct ContainerSpec {
     /// The destinations of mounts that get an owner if they are empty. Those among `image_volumes` also get the image's files.
     #[serde(default)]
     pub seeded_mounts: Vec<PathBuf>,
-    /// The destination of a mount that gets the image's files before each start, except those that a container has written. Only
-    /// containers of one image can use its source at a time. It has no effect on one of `image_volumes`.
     #[serde(default)]
-    pub project_mount: Option<PathBuf>,
+    pub project: Option<ProjectMounts>,
     pub capabilities: Capabilities,
     pub seccomp: Seccomp,
     pub no_new_privileges: bool,
@@ -76,6 +74,19 @@ pub struct ContainerSpec {
     pub annotations: BTreeMap<String, String>,
 }
 
+/// Mounts that get the image's files before each start, except those that a container has written.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ProjectMounts {
+    /// The image's directory with the program's own files.
+    pub dir: PathBuf,
+    /// The host's directory that stands for `dir`. It is used only while the container is created.
+    pub source: PathBuf,
+    /// The paths below `source` that are mounted at the same paths below `dir`. Those among the image's `VOLUME`s are left alone.
+    ///
+    /// An empty one is all of it. Only containers of one image can then use `source` at a time.
+    pub kept_dirs: Vec<PathBuf>,
+}
+
 impl ContainerSpec {
     pub fn new(id: impl Into<String>, rootfs: RootFs) -> Self {
         Self {
@@ -90,7 +101,7 @@ impl ContainerSpec {
             mounts: Vec::new(),
             image_volumes: Vec::new(),
             seeded_mounts: Vec::new(),
-            project_mount: None,
+            project: None,
             capabilities: Capabilities::default(),
             seccomp: Seccomp::Default,
             no_new_privileges: false,

@@ -80,21 +80,33 @@ impl<'a> PaxRecords<'a> {
     }
 }
 
-/// An uncompressed archive that has been read to its end.
-pub(crate) struct ArchiveSummary {
-    pub digest: String,
-    /// Its size, or that of its files if holes make that larger.
-    pub bytes: u64,
-}
-
-/// Calls `each` for all entries of an archive, compressed or not.
+/// Calls `each` for all entries of an archive, compressed or not. Returns its uncompressed size, or that of its files if holes
+/// make that larger.
 pub(crate) fn read_entries(
     archive: impl Read + 'static,
     limits: &Limits,
+    each: impl FnMut(&mut Entry<'_, &Metered>, &PaxRecords<'_>) -> io::Result<()>,
+) -> io::Result<u64> {
+    visit(&Metered::new(decompressed(archive)?, limits.unpacked_bytes, None), limits, each)
+}
+
+/// As [`read_entries`], but returns the digest of the uncompressed archive.
+pub(crate) fn digest_entries(
+    archive: impl Read + 'static,
+    limits: &Limits,
+    each: impl FnMut(&mut Entry<'_, &Metered>, &PaxRecords<'_>) -> io::Result<()>,
+) -> io::Result<String> {
+    let source = Metered::new(decompressed(archive)?, limits.unpacked_bytes, Some(Sha256::new()));
+    visit(&source, limits, each)?;
+    Ok(format!("sha256:{}", hex::encode(source.hash.take().expect("it was given").finalize())))
+}
+
+fn visit(
+    mut source: &Metered,
+    limits: &Limits,
     mut each: impl FnMut(&mut Entry<'_, &Metered>, &PaxRecords<'_>) -> io::Result<()>,
-) -> io::Result<ArchiveSummary> {
-    let source = Metered::new(decompressed(archive)?, limits.unpacked_bytes);
-    let mut archive = Archive::new(&source);
+) -> io::Result<u64> {
+    let mut archive = Archive::new(source);
     let mut entries = archive.entries()?;
     let (mut count, mut file_bytes) = (0, 0_u64);
     loop {
@@ -124,8 +136,8 @@ pub(crate) fn read_entries(
         // The unread rest of the entry must not count as the next one's header.
         io::copy(&mut entry, &mut io::sink())?;
     }
-    io::copy(&mut &source, &mut io::sink())?;
-    Ok(ArchiveSummary { digest: source.digest(), bytes: source.read.get().max(file_bytes) })
+    io::copy(&mut source, &mut io::sink())?;
+    Ok(source.read.get().max(file_bytes))
 }
 
 pub(crate) fn invalid(reason: impl Into<String>) -> io::Error {
@@ -136,7 +148,7 @@ pub(crate) fn invalid(reason: impl Into<String>) -> io::Error {
 /// it while the limit changes.
 pub(crate) struct Metered {
     source: RefCell<Box<dyn Read>>,
-    hash: RefCell<Sha256>,
+    hash: RefCell<Option<Sha256>>,
     /// A copy of the header bytes of the next entry. `None` while an entry's content is read.
     copy: RefCell<Option<Vec<u8>>>,
     read: Cell<u64>,
@@ -147,11 +159,10 @@ pub(crate) struct Metered {
 }
 
 impl Metered {
-    fn new(source: Box<dyn Read>, limit: u64) -> Self {
-        let hash = RefCell::new(Sha256::new());
+    fn new(source: Box<dyn Read>, limit: u64, hash: Option<Sha256>) -> Self {
         Self {
             source: RefCell::new(source),
-            hash,
+            hash: RefCell::new(hash),
             copy: RefCell::default(),
             read: Cell::new(0),
             end: Cell::new(limit),
@@ -161,10 +172,6 @@ impl Metered {
 
     fn allow(&self, bytes: u64) {
         self.end.set(self.read.get().saturating_add(bytes).min(self.last_end));
-    }
-
-    fn digest(&self) -> String {
-        format!("sha256:{}", hex::encode(self.hash.borrow().clone().finalize()))
     }
 }
 
@@ -180,7 +187,9 @@ impl Read for &Metered {
         }
         let length = buffer.len().min(usize::try_from(left).unwrap_or(usize::MAX));
         let length = self.source.borrow_mut().read(&mut buffer[..length])?;
-        self.hash.borrow_mut().update(&buffer[..length]);
+        if let Some(hash) = &mut *self.hash.borrow_mut() {
+            hash.update(&buffer[..length]);
+        }
         if let Some(copy) = &mut *self.copy.borrow_mut() {
             copy.extend_from_slice(&buffer[..length]);
         }

@@ -53,6 +53,14 @@ impl PackedLayer {
         file.rewind()?;
         Ok(Self { file, blob, diff_id: plain.digest })
     }
+
+    /// A tar archive that gzip has compressed already. `diff_id` is its digest before that. Blocks.
+    pub fn of_gzip(mut file: File, diff_id: String) -> io::Result<Self> {
+        let mut hashed = DigestWriter::new(io::sink());
+        io::copy(&mut BufReader::with_capacity(BUFFER_BYTES, &file), &mut hashed)?;
+        file.rewind()?;
+        Ok(Self { file, blob: hashed.finish().1, diff_id })
+    }
 }
 
 impl ImageStore {

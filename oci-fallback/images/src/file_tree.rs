@@ -107,7 +107,7 @@ impl FileTree {
         mut store: impl FnMut(&mut dyn Read) -> io::Result<String>,
     ) -> io::Result<u64> {
         let mut layer = Self::default();
-        let read = read_entries(archive, limits, |entry, _| {
+        let bytes = read_entries(archive, limits, |entry, _| {
             reserve(entry.size())?;
             let path = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
             let target = String::from_utf8_lossy(&entry.link_name_bytes().unwrap_or_default()).into_owned();
@@ -123,7 +123,7 @@ impl FileTree {
             };
             found.map_or(Ok(()), |found| layer.insert(&path, found))
         })?;
-        self.apply(layer).map(|()| read.bytes)
+        self.apply(layer).map(|()| bytes)
     }
 
     /// Puts a layer on top. Its whiteouts remove entries (OCI image specification, "Whiteouts").

@@ -25,7 +25,7 @@ use tar::{Entry, EntryType, Header};
 
 use crate::{
     PullError,
-    entries::{PaxRecords, invalid, read_entries},
+    entries::{PaxRecords, digest_entries, invalid},
     images::free_bytes,
     settings::Limits,
 };
@@ -66,17 +66,17 @@ pub(crate) fn unpack(
         buffer: vec![0; 128 * 1024],
     };
     set_mode(&layer.root, 0o755)?;
-    let read = read_entries(archive, limits, |entry, records| {
+    let digest = digest_entries(archive, limits, |entry, records| {
         layer.add(entry, records).map_err(|error| about(&String::from_utf8_lossy(&entry.path_bytes()), error))
     })?;
-    compare(&read.digest, diff_id)?;
+    compare(&digest, diff_id)?;
     layer.set_dir_times()?;
     Ok(rustix::fs::syncfs(&layer.root)?)
 }
 
 /// Checks a layer's content against its `diff_id` without unpacking it.
 pub(crate) fn check(archive: impl Read + 'static, diff_id: &str, limits: &Limits) -> io::Result<()> {
-    compare(&read_entries(archive, limits, |_, _| Ok(()))?.digest, diff_id)
+    compare(&digest_entries(archive, limits, |_, _| Ok(()))?, diff_id)
 }
 
 fn compare(digest: &str, diff_id: &str) -> io::Result<()> {
@@ -468,7 +468,9 @@ struct Attributes<'a> {
 
 impl<'a> Attributes<'a> {
     fn of(header: &Header, records: &'a PaxRecords<'a>) -> io::Result<Self> {
-        let id = |key: &str, header_id: io::Result<u64>| {
+        let id = |key: &str, field: &[u8], header_id: io::Result<u64>| {
+            // npm leaves the field blank, which other tools read as root.
+            let header_id = if field.iter().all(|byte| b"\0 ".contains(byte)) { Ok(0) } else { header_id };
             let id = records.text(key).and_then(|text| text.parse().ok()).map_or(header_id, Ok)?;
             u32::try_from(id)
                 .ok()
@@ -478,8 +480,8 @@ impl<'a> Attributes<'a> {
         let seconds = Timespec { tv_sec: header.mtime()? as i64, tv_nsec: 0 };
         let time = records.text("mtime").and_then(parse_time).unwrap_or(seconds);
         Ok(Self {
-            owner: Uid::from_raw(id("uid", header.uid())?),
-            group: Gid::from_raw(id("gid", header.gid())?),
+            owner: Uid::from_raw(id("uid", &header.as_old().uid, header.uid())?),
+            group: Gid::from_raw(id("gid", &header.as_old().gid, header.gid())?),
             mode: Mode::from_raw_mode(header.mode()? & 0o7777),
             times: Timestamps { last_access: time, last_modification: time },
             records,

@@ -49,6 +49,20 @@ const SQLITE: [&str; 12] = [
     "@libsql/client\"",
     "SqliteDatabase(",
 ];
+/// Texts that precede the name of an SQLite database.
+const SQLITE_OPENERS: [&str; 9] = [
+    "Database(",
+    "DatabaseSync(",
+    "sqlite3.connect(",
+    "sqlite.connect(",
+    "Open(\"sqlite\",",
+    "Open(\"sqlite3\",",
+    "sqlite.Open(",
+    "Sequelize(",
+    "sqlite://",
+];
+/// Texts by which code names an SQLite file in another way.
+const SQLITE_FILES: [&str; 6] = [".db\"", ".db`", ".sqlite", "ATTACH ", "filename:", "storage:"];
 
 /// The source files of a project, each as its relative path and its text, without lines of comments.
 pub struct Code(Vec<(String, String)>);
@@ -111,8 +125,9 @@ impl Code {
         Some(Place::of_text(tree, file, texts))
     }
 
+    /// The place of [`Code::sqlite_on_disk`].
     pub fn sqlite_place(&self, tree: &Tree) -> Option<Place> {
-        self.place(tree, &SQLITE)
+        self.place(tree, &SQLITE).filter(|_| !self.has_sqlite_only_in_memory())
     }
 
     /// Each file's relative path, and its text with double quotes and without indentation.
@@ -150,6 +165,25 @@ impl Code {
     /// The first file that uses SQLite.
     pub fn sqlite(&self) -> Option<&str> {
         self.find(&SQLITE).map(|(file, _)| file)
+    }
+
+    /// The first file that uses SQLite, unless all databases are plainly in memory.
+    pub fn sqlite_on_disk(&self) -> Option<&str> {
+        self.sqlite().filter(|_| !self.has_sqlite_only_in_memory())
+    }
+
+    fn has_sqlite_only_in_memory(&self) -> bool {
+        let arguments = self
+            .0
+            .iter()
+            .flat_map(|(_, code)| SQLITE_OPENERS.iter().flat_map(|opener| code.split(*opener).skip(1)));
+        let mut arguments =
+            arguments.map(|rest| rest.trim_start_matches([' ', '\n', '"', '`', '/'])).peekable();
+        arguments.peek().is_some()
+            && arguments.all(|rest| {
+                [":memory:", "file::memory:", "sqlite::memory:"].iter().any(|name| rest.starts_with(name))
+            })
+            && self.find(&SQLITE_FILES).is_none()
     }
 
     /// [`Code::fixed_port`] as a guess, or else `default`.

@@ -1,4 +1,5 @@
-//! Finds the variables that a JavaScript or Python project expects its user to copy from an example file.
+//! Finds the variables that a JavaScript or Python project expects its user to copy from an example file, or that
+//! `wrangler types` has found on its author's host.
 //!
 //! Without one, the application is ready, and fails the requests that need it. An example also lists optional variables and
 //! those of tools, so a variable counts only if the code reads it, and never seems to test it or give it a default.
@@ -11,6 +12,8 @@ use super::{code::Code, server_code::SCRIPT_EXTENSIONS};
 use crate::tree::{Tree, has_extension, read_lossy};
 
 const EXAMPLES: [&str; 4] = [".dev.vars.example", ".env.example", ".env.sample", ".env.template"];
+/// The default file of `wrangler types`. Its first interface has the bindings, variables and secrets.
+const WRANGLER_TYPES: &str = "worker-configuration.d.ts";
 /// Naru sets these, or a server works without them.
 const UNNEEDED: [&str; 6] = ["DEBUG", "FLASK_ENV", "HOST", "HOSTNAME", "NODE_ENV", "PORT"];
 /// A build copies such variables into its code, and sees none of a deployment's.
@@ -21,9 +24,10 @@ const TOOL_WORDS: [&str; 7] = ["migrate", "migrations", "script", "scripts", "se
 const TESTS: [&str; 9] = ["||", "??", "&&", " ? ", "?.", "==", "!=", "if (", "if("];
 
 /// A variable that an example file lists, and for which the code has no default.
+#[derive(serde::Serialize, serde::Deserialize)]
 pub struct ExampleVariable {
     pub name: String,
-    pub example: &'static str,
+    pub example: String,
 }
 
 /// For a JavaScript application. Reads the code only if the project has an example file.
@@ -37,7 +41,8 @@ pub fn find_in_python(tree: &Tree) -> anyhow::Result<Vec<ExampleVariable>> {
 }
 
 fn find_in(tree: &Tree, read: fn(&Code) -> Vec<String>) -> anyhow::Result<Vec<ExampleVariable>> {
-    let Some(example) = EXAMPLES.into_iter().find(|name| tree.has(name)) else { return Ok(Vec::new()) };
+    let example = EXAMPLES.into_iter().chain([WRANGLER_TYPES]).find(|name| tree.has(name));
+    let Some(example) = example else { return Ok(Vec::new()) };
     let code = Code::of_tree(tree)?;
     let statements = read(&code);
     let (text, package) = (read_lossy(&tree.path(example)), read_lossy(&tree.path("package.json")));
@@ -48,16 +53,28 @@ fn find_in(tree: &Tree, read: fn(&Code) -> Vec<String>) -> anyhow::Result<Vec<Ex
                 .files()
                 .any(|(file, text)| file.starts_with("wrangler.") && text.contains(&format!("\"{name}\"")))
     };
-    let names: BTreeSet<&str> = text.lines().filter_map(listed_name).collect();
+    let names: BTreeSet<&str> = if example == WRANGLER_TYPES {
+        let members = text
+            .lines()
+            .skip_while(|line| !line.contains("interface "))
+            .take_while(|line| !line.contains('}'));
+        members
+            .filter_map(|line| line.trim().strip_suffix(": string;"))
+            .filter(|name| may_be_needed(name))
+            .collect()
+    } else {
+        let names = text
+            .lines()
+            .filter_map(|line| Some(line.split_once('=')?.0.trim().trim_start_matches("export ")));
+        names.filter(|name| may_be_needed(name)).collect()
+    };
     let needed = names.into_iter().filter(|name| !is_given(name) && is_needed(name, &statements));
-    Ok(needed.map(|name| ExampleVariable { name: name.to_owned(), example }).collect())
+    Ok(needed.map(|name| ExampleVariable { name: name.to_owned(), example: example.into() }).collect())
 }
 
-fn listed_name(line: &str) -> Option<&str> {
-    let name = line.split_once('=')?.0.trim().trim_start_matches("export ");
+fn may_be_needed(name: &str) -> bool {
     let is_for_build = BUILD_PREFIXES.iter().any(|prefix| name.starts_with(*prefix));
-    (!name.is_empty() && name.chars().all(is_in_word) && !is_for_build && !UNNEEDED.contains(&name))
-        .then_some(name)
+    !name.is_empty() && name.chars().all(is_in_word) && !is_for_build && !UNNEEDED.contains(&name)
 }
 
 /// The lines of the application's scripts. One that begins with an operator is joined to the one before it.
@@ -66,7 +83,9 @@ fn script_statements(code: &Code) -> Vec<String> {
         let path = Path::new(file);
         // `drizzle.config.ts` is for a tool, and `src/db.config.ts` is not.
         let is_for_tool = (file.contains(".config.") && !file.contains('/')) || has_tool_word(file);
-        !is_for_tool && (has_extension(path, &SCRIPT_EXTENSIONS) || has_extension(path, &["astro"]))
+        !is_for_tool
+            && !file.ends_with(".d.ts")
+            && (has_extension(path, &SCRIPT_EXTENSIONS) || has_extension(path, &["astro"]))
     };
     let mut statements: Vec<String> = Vec::new();
     for line in code.files().filter(|(file, _)| is_application(file)).flat_map(|(_, text)| text.lines()) {
@@ -127,6 +146,17 @@ mod tests {
     use std::fs;
 
     use super::*;
+
+    #[test]
+    fn the_types_of_wrangler_list_the_secrets() {
+        let dir = tempfile::tempdir().unwrap();
+        let types = "declare namespace Cloudflare {\r\n\tinterface Env {\r\n\t\tPASS: string;\r\n\t\tMODE: \"a\";\r\n\
+                     \t\tUNUSED: string;\r\n\t\tDB: D1Database;\r\n\t}\r\n}\r\ninterface URL {\r\n  href: string;\r\n}";
+        fs::write(dir.path().join(WRANGLER_TYPES), types).unwrap();
+        fs::write(dir.path().join("index.ts"), "use(env.PASS, env.MODE, env.DB, env.href)").unwrap();
+        let found = find(&Tree::new(dir.path())).unwrap();
+        assert_eq!(found.iter().map(|variable| variable.name.as_str()).collect::<Vec<_>>(), ["PASS"]);
+    }
 
     #[test]
     fn a_listed_variable_is_needed_if_the_application_reads_it_without_a_default() {

@@ -18,10 +18,10 @@ const HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "[::1]"];
 const PROTOCOLS: [&str; 4] = ["mqtt", "mysql", "postgres", "redis"];
 
 /// The places in a manifest that name a server on localhost.
-#[derive(Default)]
+#[derive(Default, serde::Serialize, serde::Deserialize)]
 pub struct LocalServers {
     /// A protocol for which a component's `allowed_outbound_hosts` has no other host.
-    pub confined_protocol: Option<&'static str>,
+    pub confined_protocol: Option<String>,
     /// The ports on localhost of the components that may send HTTP to no other host.
     pub confined_http_ports: Vec<i32>,
     /// A key in a component's `variables` or `environment` whose value is the URL of such a server.
@@ -31,6 +31,7 @@ pub struct LocalServers {
 }
 
 /// The URL of a database on localhost, in the code of a server for Node.js or in Go.
+#[derive(serde::Serialize, serde::Deserialize)]
 pub struct LocalDatabase {
     pub file: String,
     /// The variable that takes precedence, as in `process.env.DATABASE_URL || "postgres://localhost/shop"`.
@@ -82,7 +83,7 @@ impl LocalServers {
             local_protocol(variable.get("default")?.as_str()?).map(|_| name.to_ascii_uppercase())
         });
         Self {
-            confined_protocol: components(manifest).into_iter().find_map(confined_protocol),
+            confined_protocol: components(manifest).into_iter().find_map(confined_protocol).map(String::from),
             confined_http_ports: components(manifest)
                 .into_iter()
                 .filter_map(confined_http_ports)

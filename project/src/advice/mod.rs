@@ -13,6 +13,7 @@ pub mod framework_config; // `next.config.js` and its like.
 pub mod host_config; // `vercel.json` and its like.
 pub mod ignored; // Settings for other hosts.
 pub mod local_servers;
+pub mod outside_databases; // A server's databases in files outside its project.
 pub mod python_variables;
 pub mod rust_modules;
 pub mod scratch_paths; // The logs and caches that a server creates.
@@ -20,6 +21,7 @@ pub mod server_code; // The code that a static site would drop or publish.
 pub mod shipped_databases;
 pub mod sql;
 pub mod table_setup; // Tables that only a script creates.
+pub mod undeclared_stores; // Bindings that no wrangler file has.
 
 use serde::Serialize;
 

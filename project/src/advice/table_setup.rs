@@ -32,6 +32,17 @@ pub struct TableSetup {
     pub command: Option<String>,
 }
 
+impl TableSetup {
+    /// Flask has `--app` only since its version 2.2. Older ones always run on Linux, which has `env`.
+    pub(crate) fn for_linux(self) -> Self {
+        let with_variable = |command: &str| {
+            let (module, rest) = command.strip_prefix("flask --app ")?.split_once(' ')?;
+            Some(format!("env FLASK_APP={module} flask {rest}"))
+        };
+        Self { command: self.command.map(|command| with_variable(&command).unwrap_or(command)), ..self }
+    }
+}
+
 /// A statement at the top level of a file, with its body.
 struct Statement<'a> {
     file: &'a str,
@@ -106,7 +117,9 @@ fn unreached<'a, 'b>(
     texts: &[&str],
 ) -> Option<Vec<&'b Statement<'a>>> {
     let contains_any = |texts: &[&str]| all.iter().any(|statement| statement.contains_any(texts));
-    if !contains_any(&["sqlite3", "sqlite:", "sqlitedatabase"]) || contains_any(&OTHER_DATABASES) {
+    let is_for_tests = |statement: &&Statement| statement.lines[0].starts_with("class Test");
+    let has_other = all.iter().filter(|own| !is_for_tests(own)).any(|own| own.contains_any(&OTHER_DATABASES));
+    if !contains_any(&["sqlite3", "sqlite:", "sqlitedatabase"]) || has_other {
         return None;
     }
     let creators = definitions_with(all, texts);
@@ -146,6 +159,22 @@ pub fn awaits_schema(sources: &[(&str, String)], entry: &str) -> bool {
 
 /// `sources` are relative paths with their text. `entry` is `module:name` or `module:factory()`.
 pub fn find(sources: &[(&str, String)], entry: &str) -> Option<TableSetup> {
+    flask_migrations(sources, entry).or_else(|| in_statements(sources, entry))
+}
+
+/// Those of Flask-Migrate, unless the server's code may create the tables.
+fn flask_migrations(sources: &[(&str, String)], entry: &str) -> Option<TableSetup> {
+    let is_server = |file: &str| !file.starts_with("migrations/") && !file.starts_with("test");
+    let has = |text: &str| sources.iter().any(|(file, source)| is_server(file) && source.contains(text));
+    let (file, _) = sources.iter().find(|(file, _)| *file == "migrations/env.py")?;
+    let (module, _) = entry.split_once(':')?;
+    (has("flask_migrate") && has("sqlite:") && !has("create_all") && !has("upgrade(")).then(|| TableSetup {
+        file: (*file).to_owned(),
+        command: Some(format!("flask --app {module} db upgrade")),
+    })
+}
+
+fn in_statements(sources: &[(&str, String)], entry: &str) -> Option<TableSetup> {
     let all: Vec<_> = sources.iter().flat_map(|(file, source)| statements(file, source)).collect();
     let statement = *unreached(&all, entry, &CREATIONS)?.first()?;
     let file = statement.file;
@@ -293,6 +322,28 @@ mod tests {
         let nested = "def create_app():\n  @app.cli.command()\n  def set_up():\n    init()\n";
         assert_eq!(check(&format!("{INIT}{nested}  return app"), "").unwrap(), "flask --app app set-up");
         assert_eq!(check(&format!("{INIT}{nested}  init()"), ""), None);
+        let config =
+            |name: &str| check(&format!("{INIT}{COMMAND}"), &format!("class {name}:\n  URI = ':memory:'"));
+        assert!(config("TestingConfig").is_some() && config("Config").is_none());
+    }
+
+    #[test]
+    fn the_migrations_of_flask_are_found_unless_the_server_runs_them() {
+        let command = |more: &str| {
+            let app = format!(
+                "import flask_migrate\nURL = os.getenv('URL', 'sqlite:///a.db').replace('postgres:', '')\n{more}"
+            );
+            let sources = [
+                ("app.py", app),
+                ("migrations/env.py", String::new()),
+                ("tests.py", "db.create_all()".into()),
+            ];
+            find(&sources, "app:app").and_then(|setup| setup.command)
+        };
+        assert_eq!(command("").unwrap(), "flask --app app db upgrade");
+        let setup = TableSetup { file: String::new(), command: command("") }.for_linux();
+        assert_eq!(setup.command.unwrap(), "env FLASK_APP=app flask db upgrade");
+        assert_eq!(command("flask_migrate.upgrade()"), None);
     }
 
     #[test]

@@ -1,20 +1,27 @@
 //! The result of a build: the program, and all else that only the build could find out.
 
+use std::sync::Arc;
+
 use super::python;
 use crate::{
-    detect::Recipe,
+    detect::{
+        Recipe,
+        server::{Language, Server},
+    },
     manifest::{
         naru_toml::{FILE_NAME, Kind},
         python_requirement::PythonRequirement,
     },
     plan::Plan,
-    program::Program,
+    program::{LocalWorkerd, Program},
 };
 
 /// A program, and the findings of its build.
 pub struct Artifact {
     pub program: Program,
-    /// The plan with the wrangler file that the build has written, or with Linux if it has found native packages.
+    /// For a session with a Worker on workerd. `program` is then only its sidecar.
+    pub local_workerd: Option<Arc<LocalWorkerd>>,
+    /// The plan with the wrangler file that the build has written, or with the engine or the Linux that it has found to be needed.
     pub revised_plan: Option<Plan>,
     /// The globals that its bundle uses, and that Naru does not provide.
     pub(crate) missing_globals: Vec<&'static str>,
@@ -25,7 +32,25 @@ pub struct Artifact {
 impl Artifact {
     /// A file or an image that belongs to no project.
     pub(crate) fn of_program(program: Program) -> Self {
-        Self { program, revised_plan: None, missing_globals: Vec::new(), python_conflict: None }
+        Self {
+            program,
+            local_workerd: None,
+            revised_plan: None,
+            missing_globals: Vec::new(),
+            python_conflict: None,
+        }
+    }
+
+    /// The same build, for the plan of another environment that has the same program.
+    pub(crate) fn for_plan(&self, plan: &Plan) -> anyhow::Result<Self> {
+        let mut artifact = Self::observe(self.program.clone(), plan, None)?;
+        if let (Some(Recipe::Server(server)), Recipe::Python(python)) =
+            (self.revised_plan.as_ref().map(Plan::recipe), plan.recipe())
+        {
+            let recipe = Server::recipe(plan.file(), Language::Python(python.clone()), server.reason.clone());
+            artifact.revised_plan = Some(plan.with_recipe(recipe)?);
+        }
+        Ok(Self { python_conflict: self.python_conflict.clone(), ..artifact })
     }
 
     /// Adds the findings of the last build of `plan`. `base_python` is the version in its base image.
@@ -35,7 +60,7 @@ impl Artifact {
             plan.recipe().compose_service().map(|service| service.ports.clone()).unwrap_or_default();
         match plan.recipe() {
             Recipe::JavaScript(javascript) => {
-                let generated = javascript.read_generated()?;
+                let generated = javascript.as_built()?;
                 artifact.missing_globals = generated.as_ref().unwrap_or(javascript).missing_globals();
                 let recipe = generated.map(|generated| Recipe::JavaScript(Box::new(generated)));
                 artifact.revised_plan = recipe.map(|recipe| plan.with_recipe(recipe)).transpose()?;

@@ -115,6 +115,12 @@ pub fn check_server_code(dir: &Path, assets: &Path, has_handler: bool) -> anyhow
         return Ok(code.map(|code| format!("{code} runs only if the handler calls it")));
     }
     if let Some(code) = server_code::dropped(dir, assets).map(name) {
+        if code.ends_with("_worker.js") {
+            bail!(
+                "{code} is server code, which a static site would not run: name it as `entry` in {FILE_NAME}, and its \
+                 directory as `assets`"
+            );
+        }
         bail!(
             "{code} is server code, which a static site would not run: call it from a handler with `export default \
              {{ fetch }}`, and name that as `main` in a wrangler file; or, if the site is safe without it, deploy a \

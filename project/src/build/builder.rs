@@ -1,6 +1,6 @@
 //! Takes a plan through the steps of its build, and packs the result.
 
-use std::{collections::BTreeSet, path::PathBuf, time::Instant};
+use std::{collections::BTreeSet, path::PathBuf, sync::Arc, time::Instant};
 
 use anyhow::Context as _;
 use futures::future::LocalBoxFuture;
@@ -13,6 +13,7 @@ use super::{
     python::{NativePackages, NeedsLinux, READ_ONLY_VARIABLE},
     remedy,
     wit::MissingPackages,
+    workerd,
 };
 use crate::{
     advice::{code::Code, scratch_paths},
@@ -23,7 +24,7 @@ use crate::{
     flags::ProgramArgs,
     manifest::naru_toml::{Kind, ProjectFile},
     plan::Plan,
-    program::Program,
+    program::{ImageParts, Program},
 };
 
 /// Builds one plan, as often as its files change.
@@ -35,10 +36,19 @@ pub struct Builder {
     has_fetched: OnceCell<()>,
 }
 
+/// What may run on this host.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum BuildMode {
+    Full,
+    /// Nothing of the project's own, so npm installs no packages. Only for a plan without a [`Plan::first_command`].
+    NoCommands,
+    /// Nothing: the result of an earlier build is packed.
+    LastResult,
+}
+
 #[derive(Clone, Copy)]
 pub struct BuildOptions<'a> {
-    /// Whether the result of an earlier build is packed, and no tool runs.
-    pub reuses_result: bool,
+    pub mode: BuildMode,
     /// The files that they name are kept out of the program.
     pub flags: &'a ProgramArgs,
     /// `None` for a command that builds only WebAssembly.
@@ -94,20 +104,32 @@ impl Builder {
 
     async fn build_recipe(&self, plan: &Plan, options: BuildOptions<'_>) -> anyhow::Result<Artifact> {
         let mut architecture = None;
-        if let Some(target) = options.linux.filter(|_| plan.is_linux()) {
+        if let Some(target) = options.linux.filter(|_| plan.is_linux() || plan.workerd_reason().is_some()) {
             if let Recipe::Server(server) = plan.recipe() {
                 server.check_stores(&Code::read(&plan.dir)?)?;
             }
             architecture = target.admit(plan).await?;
         }
-        let built = if options.reuses_result || plan.image().is_some() {
+        let built = if options.mode == BuildMode::LastResult || plan.image().is_some() {
             plan.built().await?
         } else {
             eprintln!("naru: building {}", plan.name());
+            plan.record_built_commit(None);
             let started = Instant::now();
-            let built = self.run(plan, &architecture.unwrap_or_else(host_architecture)).await?;
+            let needs_tools = plan.is_linux() || matches!(plan.recipe(), Recipe::Python(_));
+            let built = if options.mode == BuildMode::NoCommands && !needs_tools {
+                plan.build_without_commands().await?
+            } else {
+                self.run(plan, &architecture.clone().unwrap_or_else(host_architecture)).await?
+            };
             eprintln!("naru: built in {:.1} s", started.elapsed().as_secs_f64());
             built
+        };
+        let built = match built {
+            Built::Parts(parts) if parts.workerd.is_some() => {
+                return pack_for_workerd(plan, parts, options, architecture).await;
+            }
+            built => built,
         };
         let base_python = match &built {
             Built::Server(base, _) => base.variable("PYTHON_VERSION").map(String::from),
@@ -164,6 +186,31 @@ fn with_read_only_files(plan: &Plan, built: Built) -> anyhow::Result<Built> {
         }
         (other, _) => other,
     })
+}
+
+/// `architecture` is that of the nodes, if the plan has known of workerd before its build.
+async fn pack_for_workerd(
+    plan: &Plan,
+    parts: ImageParts,
+    options: BuildOptions<'_>,
+    mut architecture: Option<String>,
+) -> anyhow::Result<Artifact> {
+    let private: Vec<_> = plan.private_paths().into_iter().chain(options.flags.files().cloned()).collect();
+    let Some(target) = options.linux else {
+        let (sidecar, local) = workerd::prepare_locally(plan, parts, private).await?;
+        return Ok(Artifact {
+            local_workerd: Some(Arc::new(local)),
+            ..Artifact::observe(sidecar, plan, None)?
+        });
+    };
+    if let (None, Recipe::JavaScript(javascript)) = (plan.workerd_reason(), plan.recipe())
+        && let Some(built) = javascript.as_built()?
+    {
+        architecture = target.admit(&plan.with_recipe(Recipe::JavaScript(Box::new(built)))?).await?;
+    }
+    let program =
+        workerd::pack(plan, parts, private, &architecture.unwrap_or_else(host_architecture)).await?;
+    Artifact::observe(program, plan, None)
 }
 
 async fn pack(plan: &Plan, built: Built, flags: &ProgramArgs) -> anyhow::Result<Program> {

@@ -1,16 +1,19 @@
 //! Builds JavaScript and TypeScript.
 //!
 //! The image has the fixed interpreter, and one bundle of the project's code with the adapter in `interpreters/workers`.
+//! For workerd, that bundle is the sidecar's, and the project's code has another.
 //! Variables go to the Application, never into the bundle.
 
 mod bundle; // Runs esbuild.
-mod intl; // The layer for bundles that use locales.
+pub(super) mod intl; // The layer for bundles that use locales.
 #[cfg(test)]
 mod tests;
+pub(super) mod workerd_package;
 
 use std::path::{Component, Path, PathBuf};
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
+use serde_json::{Value, json};
 
 use super::{built::Built, javascript_interpreter, output, packages, process, toolchain::Toolchain};
 use crate::{
@@ -18,11 +21,15 @@ use crate::{
     assets::Assets,
     detect::javascript::{JavaScript, read_package},
     manifest::{naru_toml::FILE_NAME, wrangler},
-    program::{FileLayer, ImageParts},
+    origin::Origin,
+    program::{FileLayer, ImageParts, WorkerdParts},
 };
 
 /// The directories to which the usual tools write, beside hidden ones.
 const OUTPUT_DIRS: [&str; 3] = ["build", "dist", "out"];
+/// The names in the build's directory.
+const INTERPRETER: &str = "interpreter.wasm";
+const INTL: &str = "intl";
 /// Commands with which a script `build` would deploy to Cloudflare, or only bundle as Naru does.
 const WRANGLER_COMMANDS: [&str; 6] = [
     "wrangler build",
@@ -44,23 +51,58 @@ impl JavaScript {
 
     pub(super) async fn build(&self) -> anyhow::Result<Built> {
         self.run_own_build().await?;
+        self.bundle_and_collect().await
+    }
+
+    /// The command that writes the entry or the assets, if there is one beside that of `naru.toml`.
+    pub(super) fn own_build_command(&self) -> Option<String> {
+        let command = self.wrangler.build.as_ref().map(|build| build.command.clone());
+        command.or_else(|| self.has_build_script().then(|| "npm run build".into()))
+    }
+
+    pub(super) async fn bundle_and_collect(&self) -> anyhow::Result<Built> {
         let generated = self.read_generated()?;
         if generated.is_some() {
             eprintln!("naru: using the wrangler file that {} names", wrangler::POINTER);
         }
         let project = generated.as_ref().unwrap_or(self);
         project.bundle().await?;
-        project.parts().await
+        project.keep_intl().await?;
+        self.built()
     }
 
-    pub(super) async fn built(&self) -> anyhow::Result<Built> {
+    pub(super) fn built(&self) -> anyhow::Result<Built> {
+        self.as_built()?.as_ref().unwrap_or(self).parts()
+    }
+
+    /// The project with the wrangler file that its last build has written, and the engine that its bundle needs. `None` if
+    /// neither differs.
+    pub(super) fn as_built(&self) -> anyhow::Result<Option<Self>> {
         let generated = self.read_generated()?;
-        generated.as_ref().unwrap_or(self).parts().await
+        let project = generated.as_ref().unwrap_or(self);
+        let is_open = project.workerd_reason.is_none() && project.chosen_engine().is_none();
+        Ok(match project.entry.as_ref().filter(|_| is_open).zip(bundle::workerd_reason(&self.dir)) {
+            Some((entry, reason)) => Some(project.clone().on_workerd(Origin::file(entry).decides(reason))),
+            None => generated,
+        })
     }
 
     pub(super) fn missing_globals(&self) -> Vec<&'static str> {
-        let code = self.entry.as_ref().and_then(|_| bundle::code(&self.dir).ok());
+        let code = self
+            .entry
+            .as_ref()
+            .filter(|_| self.workerd_reason.is_none())
+            .and_then(|_| bundle::code(&self.dir).ok());
         advice::bundle::missing_globals(&code.unwrap_or_default())
+    }
+
+    /// All of its wrangler file that decides about the image. Variables do not.
+    pub(crate) fn build_inputs(&self) -> Value {
+        let (wrangler, mut config) = (&self.wrangler, json!(self.config));
+        config["environment"] = Value::Null;
+        let command = wrangler.build.as_ref().map(|build| (&build.command, &build.cwd));
+        let assets = (format!("{:?}", wrangler.assets), &wrangler.html_handling);
+        json!([config, self.entry, command, assets, wrangler.bundle_arguments, wrangler.rules])
     }
 
     pub(super) fn outputs(&self) -> Vec<PathBuf> {
@@ -85,25 +127,75 @@ impl JavaScript {
             self.manifest.display()
         );
         let interpreter = javascript_interpreter::prepare().await?;
-        bundle::write(&self.dir, entry, &self.config, &self.wrangler, &interpreter).await
+        let bundler = bundle::Bundler::new(&self.dir, entry, &self.config, &self.wrangler, &interpreter)?;
+        output::keep(&interpreter.module, &self.kept(INTERPRETER))?;
+        if self.workerd_reason.is_some() {
+            return bundler.for_workerd(None).await;
+        }
+        let need = bundler.for_interpreter().await?.or_else(|| {
+            let class = self.wrangler.workerd.class_used_by(&bundle::code(&self.dir).ok()?)?;
+            (!self.waives(class)).then(|| format!("it has Durable Objects of the class {class}"))
+        });
+        if self.chosen_engine().is_some() {
+            let Some(reason) = need else { return Ok(()) };
+            bail!(
+                "the interpreter cannot run it, because {reason}: remove `engine` from {FILE_NAME}, so that it gets workerd"
+            );
+        }
+        let global = || self.missing_globals().into_iter().find(|name| !self.waives(name));
+        match need.or_else(|| Some(format!("it uses {}", global()?))) {
+            Some(reason) => bundler.for_workerd(Some(&reason)).await,
+            None => Ok(()),
+        }
     }
 
-    async fn parts(&self) -> anyhow::Result<Built> {
+    /// The path of a part of the image that does not come from the project.
+    fn kept(&self, name: &str) -> PathBuf {
+        output::build_dir(&self.dir).join(name)
+    }
+
+    async fn keep_intl(&self) -> anyhow::Result<()> {
+        let is_interpreted = self.entry.is_some()
+            && self.workerd_reason.is_none()
+            && bundle::workerd_reason(&self.dir).is_none();
+        if is_interpreted && intl::is_wanted(self.intl(), &bundle::code(&self.dir)?) {
+            output::keep(&intl::prepare_for(self.intl()).await?, &self.kept(INTL))?;
+        }
+        Ok(())
+    }
+
+    fn parts(&self) -> anyhow::Result<Built> {
         let mut parts = ImageParts { assets: self.assets()?, ..ImageParts::default() };
         if self.entry.is_some() {
             output::require(bundle::file(&self.dir))?;
-            bundle::check_is_current(&self.dir, &self.config)?;
-            let interpreter = javascript_interpreter::prepare().await?;
+            bundle::check_is_current(&self.dir, &self.config, self.workerd_reason.is_some())?;
             let application = FileLayer { source: bundle::layer_dir(&self.dir), target: "/app".into() };
-            parts.module = Some(interpreter.module);
-            let code = bundle::code(&self.dir)?;
-            let locales = intl::layer(self.intl(), &code).await?;
-            parts.layers = locales.into_iter().chain([application]).collect();
+            parts.module = Some(output::require(self.kept(INTERPRETER))?);
             parts.is_interpreted = true;
+            if self.workerd_reason.is_some() {
+                let workerd = Some(self.workerd_parts());
+                return Ok(Built::Parts(ImageParts { layers: vec![application], workerd, ..parts }));
+            }
+            let code = bundle::code(&self.dir)?;
+            let locales = intl::is_wanted(self.intl(), &code).then(|| output::require(self.kept(INTL)));
+            let locales = locales.transpose()?.map(|source| FileLayer { source, target: "/intl".into() });
+            parts.layers = locales.into_iter().chain([application]).collect();
             parts.needs_exclusive_instances = advice::bundle::uses_async_local_storage(&code);
             parts.needs_exclusive_requests = advice::bundle::has_sql_driver(&code);
         }
         Ok(Built::Parts(parts))
+    }
+
+    fn workerd_parts(&self) -> WorkerdParts {
+        let objects = &self.wrangler.workerd;
+        WorkerdParts {
+            dir: bundle::workerd_dir(&self.dir),
+            newest_date: workerd_package::DATE,
+            worker_first: self.wrangler.worker_first.clone(),
+            html_handling: self.wrangler.html_handling.clone(),
+            classes: objects.classes.iter().map(|class| (class.key.clone(), class.name.clone())).collect(),
+            workflows: objects.workflows.iter().map(|workflow| workflow.name.clone()).collect(),
+        }
     }
 
     /// Installs the packages, and runs the build that writes the entry or the assets, if there is one.
@@ -123,7 +215,7 @@ impl JavaScript {
         };
         // A pointer that this build does not write would lead to old code.
         let _ = std::fs::remove_file(self.dir.join(wrangler::POINTER));
-        process::run(&line, process::shell(&line).current_dir(dir).envs(self.build_variables())).await
+        process::run(&line, packages::node_shell(&line, &dir)?.envs(self.build_variables())).await
     }
 
     /// Whether the script `build` may write the entry, the assets or a wrangler file.

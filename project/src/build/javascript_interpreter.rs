@@ -112,6 +112,7 @@ const SOURCES: &[(&str, &str)] = interpreter::embed![
     "wit/deps/keyvalue.wit",
     "wit/deps/net.wit",
     "wit/deps/random.wit",
+    "wit/deps/rate-limit.wit",
     "wit/deps/sqlite.wit",
     "wit/world.wit"
 ];
@@ -141,6 +142,13 @@ pub async fn build(dir: &Path) -> anyhow::Result<()> {
     process::run("node build.mjs", Command::new("node").arg("build.mjs").current_dir(dir)).await
 }
 
+/// Node.js for our own scripts. It would not start without access to the host's settings for OpenSSL, which a confined build lacks.
+pub fn node() -> Command {
+    let mut node = Command::new("node");
+    node.env("OPENSSL_CONF", "/dev/null");
+    node
+}
+
 impl Interpreter {
     /// The flags with which esbuild writes a bundle that the interpreter can evaluate.
     pub fn bundle_arguments(&self) -> Vec<String> {
@@ -165,7 +173,7 @@ impl Interpreter {
     /// Moves the source map of a bundle of esbuild to a table of lines beside it, with paths relative to `project_dir`.
     /// Also rewrites the bundle if it uses `AsyncLocalStorage`.
     pub async fn finish_bundle(&self, project_dir: &Path, bundle: &Path) -> anyhow::Result<()> {
-        let mut node = Command::new("node");
+        let mut node = node();
         node.arg(self.dir.join("finish.mjs")).arg(bundle).current_dir(project_dir);
         process::run("node finish.mjs", &mut node).await
     }

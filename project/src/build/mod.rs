@@ -16,6 +16,7 @@ mod javascript;
 mod javascript_interpreter;
 mod npm;
 mod output;
+mod own_code; // Whether Docker or pip would run code of the project.
 mod packages; // Installs the dependencies of npm and Python projects.
 mod process; // Runs a tool so that it stops with us.
 mod pyproject;
@@ -30,7 +31,13 @@ mod tests;
 mod toolchain;
 mod wash;
 mod wit; // Fetches WIT packages.
+mod workerd; // Packs a Worker for workerd.
 
 pub use artifact::Artifact;
-pub use builder::{BuildOptions, Builder, LinuxTarget};
+pub use builder::{BuildMode, BuildOptions, Builder, LinuxTarget};
 pub use drizzle::DrizzleConfig;
+pub(crate) use javascript::intl::{MissingIntl, prepare as prepare_intl};
+pub(crate) use javascript_interpreter::prepare as prepare_javascript;
+pub(crate) use packages::OTHER_LOCKS;
+pub(crate) use process::run as run_tool;
+pub(crate) use toolchain::query;

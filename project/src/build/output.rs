@@ -8,6 +8,7 @@ use std::{
 };
 
 use anyhow::Context as _;
+use walkdir::WalkDir;
 
 use crate::manifest::naru_toml::FILE_NAME;
 
@@ -55,6 +56,29 @@ pub fn create_build_dir(dir: &Path) -> anyhow::Result<PathBuf> {
         fs::create_dir_all(&build_dir).and_then(|()| fs::write(build_dir.join(".gitignore"), "*\n"));
     created.with_context(|| format!("cannot write {}", build_dir.display()))?;
     Ok(build_dir)
+}
+
+/// Makes `target` in the [`build_dir`] a copy of a file or directory in the user's cache, whose path names its content. So the
+/// result of a build is whole on another host.
+pub fn keep(source: &Path, target: &Path) -> anyhow::Result<()> {
+    let (record, origin) = (target.with_added_extension("origin"), source.as_os_str().as_encoded_bytes());
+    if target.exists() && fs::read(&record).is_ok_and(|recorded| recorded == origin) {
+        return Ok(());
+    }
+    _ = (fs::remove_file(&record), fs::remove_file(target), fs::remove_dir_all(target));
+    let copy = || {
+        for entry in WalkDir::new(source) {
+            let entry = entry?;
+            let copy: PathBuf = target.iter().chain(entry.path().strip_prefix(source)?).collect();
+            if entry.file_type().is_dir() {
+                fs::create_dir(copy)?;
+            } else if fs::hard_link(entry.path(), &copy).is_err() {
+                fs::copy(entry.path(), copy)?;
+            }
+        }
+        anyhow::Ok(fs::write(&record, origin)?)
+    };
+    copy().with_context(|| format!("cannot write {}", target.display()))
 }
 
 /// Locks `file` until it is closed. Says once on stderr that it waits for another process, which builds `subject`.

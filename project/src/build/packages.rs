@@ -1,12 +1,16 @@
 //! Installs a project's dependencies into its own directory, when their list has changed.
 //!
 //! The list is copied beside the packages after a successful installation. So an interrupted one is repeated.
+//! **Invariant:** `package.json` and the lock files stay as the user has them.
+
+mod lock_files;
 
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use tokio::process::Command;
 
+use self::lock_files::SavedLockFiles;
 use super::{
     process,
     toolchain::{COMPONENTIZE_PY, Toolchain, is_installed},
@@ -16,7 +20,7 @@ use crate::tree::read_json;
 /// The name of the copy.
 const INSTALLED: &str = ".naru-installed";
 /// The lock files of other package managers than npm.
-const OTHER_LOCKS: [(&str, &str); 4] =
+pub const OTHER_LOCKS: [(&str, &str); 4] =
     [("pnpm-lock.yaml", "pnpm"), ("yarn.lock", "yarn"), ("bun.lock", "bun"), ("bun.lockb", "bun")];
 const NPM: &str = "npm";
 
@@ -105,13 +109,29 @@ impl<'a> Manager<'a> {
         let mut command = Command::new(self.program);
         command.arg("install").current_dir(self.root);
         if self.program == NPM {
-            command.args(["--no-fund", "--no-audit"]);
+            command.args(["--no-fund", "--no-audit", "--no-save"]);
         }
+        // Later versions of Yarn run no script with an outdated lock file, so it could not be restored.
+        let is_of_later_yarn = |lock: String| lock.contains("\n__metadata:");
+        if self.program == "yarn"
+            && std::fs::read_to_string(self.root.join("yarn.lock")).is_ok_and(is_of_later_yarn)
+        {
+            command.arg("--immutable");
+        }
+        // Corepack would add `packageManager` to package.json.
+        command.env("COREPACK_ENABLE_AUTO_PIN", "0");
         // Since version 11, pnpm fails by default, and so for most projects that were written with an earlier one.
         if self.program == "pnpm" && skipped == SkippedScripts::Warn {
             command.env("pnpm_config_strict_dep_builds", "false");
         }
         command
+    }
+
+    fn lock_files(&self) -> impl Iterator<Item = PathBuf> {
+        OTHER_LOCKS
+            .into_iter()
+            .filter(|(_, other)| *other == self.program)
+            .map(|(lock, _)| self.root.join(lock))
     }
 
     fn check_installed(&self) -> Result<(), ManagerError> {
@@ -170,11 +190,25 @@ pub fn is_npm_install(line: &str) -> bool {
 /// Returns the shell that runs `line` in `dir` and its `.venv`, after installing `requirements.txt` there.
 pub async fn python_shell(line: &str, dir: &Path) -> anyhow::Result<Command> {
     let environment = install_with_pip(dir).await?;
+    let mut command = shell_with([environment.join("bin")], line, dir)?;
+    command.env("VIRTUAL_ENV", environment);
+    Ok(command)
+}
+
+/// Returns the shell that runs `line` in `dir`. Like a script of npm, it finds the programs of the installed packages.
+pub fn node_shell(line: &str, dir: &Path) -> anyhow::Result<Command> {
+    let absolute = std::path::absolute(dir).context("cannot find the working directory")?;
+    let dirs = absolute.ancestors().map(|dir| dir.join("node_modules/.bin"));
+    shell_with(dirs.filter(|dir| dir.is_dir()), line, dir)
+}
+
+/// The shell that runs `line` in `dir`, with `first` at the start of its `PATH`.
+fn shell_with(first: impl IntoIterator<Item = PathBuf>, line: &str, dir: &Path) -> anyhow::Result<Command> {
     let inherited = std::env::var_os("PATH").unwrap_or_default();
-    let path = [environment.join("bin")].into_iter().chain(std::env::split_paths(&inherited));
+    let path = first.into_iter().chain(std::env::split_paths(&inherited));
     let path = std::env::join_paths(path).context("the project's path must not contain a colon")?;
     let mut command = process::shell(line);
-    command.env("VIRTUAL_ENV", environment).env("PATH", path).current_dir(dir);
+    command.env("PATH", path).current_dir(dir);
     Ok(command)
 }
 
@@ -182,6 +216,8 @@ pub async fn python_shell(line: &str, dir: &Path) -> anyhow::Result<Command> {
 pub async fn build_with_npm(dir: &Path) -> anyhow::Result<()> {
     install_with_npm(dir).await?;
     let line = build_script_command(dir)?;
+    // pnpm may install again before it runs a script.
+    let _saved = SavedLockFiles::read(Manager::find(dir, is_installed)?.lock_files());
     process::run(&line, process::shell(&line).current_dir(dir)).await
 }
 
@@ -209,14 +245,15 @@ async fn install_packages(dir: &Path, skipped: SkippedScripts) -> anyhow::Result
         let has_packages = root.join("node_modules").is_dir() || root.join(".pnp.cjs").is_file();
         return if has_packages { Ok(()) } else { Err(error.into()) };
     }
-    let locks =
-        OTHER_LOCKS.into_iter().filter(|(_, other)| *other == program).map(|(lock, _)| root.join(lock));
-    let lists: Vec<_> =
-        [dir.join("package.json"), dir.join("package-lock.json")].into_iter().chain(locks).collect();
+    let lists: Vec<_> = [dir.join("package.json"), dir.join("package-lock.json")]
+        .into_iter()
+        .chain(manager.lock_files())
+        .collect();
     // Yarn's Plug'n'Play has no node_modules.
     let packages = root.join(if root.join(".pnp.cjs").is_file() { ".yarn" } else { "node_modules" });
     when_changed(&lists, &packages, async {
         eprintln!("naru: installing the packages of package.json");
+        let _saved = SavedLockFiles::read(manager.lock_files());
         process::run(&format!("{program} install"), &mut manager.install_command(skipped)).await
     })
     .await
@@ -256,7 +293,7 @@ async fn when_changed(
     }
     let _ = std::fs::remove_file(&copy);
     install.await?;
-    // Read again, because npm updates its lock file.
+    // Read again, because pnpm, Yarn and Bun add a lock file to a project that has none.
     let written = std::fs::create_dir_all(packages).and_then(|()| std::fs::write(&copy, read()));
     written.with_context(|| format!("cannot write {}", copy.display()))
 }
@@ -293,6 +330,21 @@ mod tests {
             let is_lenient =
                 command.as_std().get_envs().any(|(name, _)| name == "pnpm_config_strict_dep_builds");
             assert_eq!(is_lenient, expected, "{program}");
+        }
+    }
+
+    #[test]
+    fn neither_npm_nor_a_later_yarn_may_write_its_lock_file() {
+        let dir = tempfile::tempdir().unwrap();
+        for (program, lock, expected) in [
+            (NPM, "", "--no-save"),
+            ("yarn", "# yarn lockfile v1\n", "install"),
+            ("yarn", "# Generated\n__metadata:\n", "--immutable"),
+        ] {
+            std::fs::write(dir.path().join("yarn.lock"), lock).unwrap();
+            let command = Manager { program, root: dir.path(), origin: "package.json" }
+                .install_command(SkippedScripts::Warn);
+            assert_eq!(command.as_std().get_args().last().unwrap(), expected);
         }
     }
 

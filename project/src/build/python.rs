@@ -26,8 +26,10 @@ pub const VERSION: &str = "3.14";
 const ENTRY_VARIABLE: &str = "NARU_PYTHON_APPLICATION";
 /// With this variable, the interpreter refuses to write the project's files outside a volume.
 pub const READ_ONLY_VARIABLE: &str = "NARU_PYTHON_READ_ONLY";
-/// The file with the directory of the interpreter that the bytecode is for. It is written last.
-const INTERPRETER_RECORD: &str = "interpreter";
+/// The file that marks a finished build.
+const COMPLETE_RECORD: &str = "complete";
+const MODULE: &str = "python.wasm";
+const LIBRARY: &str = "library";
 /// The file in which `host/project.py` explains why the project cannot run.
 pub const REFUSAL_RECORD: &str = "refusal";
 /// The file in which `host/project.py` names the packages that need their native code, or another Python.
@@ -116,18 +118,17 @@ impl Python {
             return Err(NeedsLinux { reason }.into());
         }
         outcome?;
-        let record = build_dir.join(INTERPRETER_RECORD);
-        fs::write(&record, interpreter.to_str().context("the cache's path is not UTF-8")?)
-            .with_context(|| format!("cannot write {}", record.display()))?;
+        for name in [MODULE, LIBRARY] {
+            output::keep(&interpreter.join(name), &build_dir.join(name))?;
+        }
+        let record = build_dir.join(COMPLETE_RECORD);
+        fs::write(&record, "").with_context(|| format!("cannot write {}", record.display()))?;
         self.built()
     }
 
     pub(super) fn built(&self) -> anyhow::Result<Built> {
         let build_dir = self.build_dir();
-        let record = output::require(build_dir.join(INTERPRETER_RECORD))?;
-        let text =
-            fs::read_to_string(&record).with_context(|| format!("cannot read {}", record.display()))?;
-        let interpreter = PathBuf::from(text);
+        output::require(build_dir.join(COMPLETE_RECORD))?;
         let layer = |source: PathBuf, target: &str| {
             output::require(source).map(|source| FileLayer { source, target: target.into() })
         };
@@ -135,11 +136,11 @@ impl Python {
         rules.check_public_in_copy(&build_dir.join("app"))?;
         Ok(Built::Parts(ImageParts {
             layers: vec![
-                layer(interpreter.join("library"), "/python")?,
+                layer(build_dir.join(LIBRARY), "/python")?,
                 layer(build_dir.join("packages"), "/packages")?,
                 layer(build_dir.join("app"), "/app")?,
             ],
-            module: Some(output::require(interpreter.join("python.wasm"))?),
+            module: Some(output::require(build_dir.join(MODULE))?),
             env: vec![(ENTRY_VARIABLE.into(), self.entry.value.clone())],
             withheld: rules.withheld_in("/app".into()),
             is_interpreted: true,
@@ -165,7 +166,7 @@ impl Python {
     async fn copy_sources(&self) -> anyhow::Result<()> {
         output::create_build_dir(&self.dir)?;
         let (dir, build_dir) = (self.dir.clone(), self.build_dir());
-        for record in [INTERPRETER_RECORD, REFUSAL_RECORD, NATIVE_RECORD] {
+        for record in [COMPLETE_RECORD, REFUSAL_RECORD, NATIVE_RECORD] {
             let _ = fs::remove_file(build_dir.join(record));
         }
         let copying = tokio::task::spawn_blocking(move || sources::copy(&dir, &build_dir.join("app")));
@@ -220,7 +221,7 @@ mod tests {
             }
             fs::write(dir.join("collected/staticfiles.json"), "{}").unwrap();
             fs::write(build_dir.join("python.wasm"), "").unwrap();
-            fs::write(build_dir.join(INTERPRETER_RECORD), build_dir.to_str().unwrap()).unwrap();
+            fs::write(build_dir.join(COMPLETE_RECORD), "").unwrap();
             for rule in [String::new(), format!("!/{file}"), format!("/{file}")] {
                 fs::write(dir.join(".naruignore"), &rule).unwrap();
                 sources::copy(&dir, &build_dir.join("app")).unwrap();

@@ -3,6 +3,7 @@
 //!
 //! **Invariant:** nothing runs inside the image, so the build needs no container runtime, no root and no emulator.
 
+mod babel; // The files of a server that runs Babel.
 pub mod files; // Makes layers.
 mod go;
 mod node;

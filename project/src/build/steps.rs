@@ -16,16 +16,19 @@ use super::{
     command::BuildCommand,
     git,
     output::{self, MissingOutput},
-    process,
+    own_code, packages, process,
     toolchain::Toolchain,
 };
 use crate::{
-    detect::{Recipe, python::Python},
+    detect::{Recipe, python::Python, server::Language},
     file_rules::FileRules,
     manifest::naru_toml::{FILE_NAME, named_output},
     plan::Plan,
-    tree::read_json,
+    tree::{read_json, read_lossy},
 };
+
+/// The file in the directory of builds with the commit of the last one.
+const BUILT_COMMIT: &str = "commit";
 
 impl Plan {
     /// The paths that its build writes, which `naru dev` must not watch. Hidden files, `.wasm` files, `node_modules` and
@@ -97,13 +100,50 @@ impl Plan {
         })
     }
 
+    /// The first command of its build that may run the project's own code. Installing JavaScript's packages does not count,
+    /// since those that are installed can be bundled.
+    pub fn first_command(&self) -> anyhow::Result<Option<String>> {
+        if let Some((command, _)) = self.commands()?.into_iter().next() {
+            return Ok(Some(command.line));
+        }
+        let pip = || own_code::in_python_packages(&self.tree()).then_some("pip install");
+        let command = match self.recipe() {
+            Recipe::JavaScript(javascript) => return Ok(javascript.own_build_command()),
+            Recipe::Cargo(_) => Some("cargo build"),
+            Recipe::Dockerfile(dockerfile) => {
+                own_code::in_dockerfile(&read_lossy(&dockerfile.manifest)).then_some("docker build")
+            }
+            Recipe::Npm(_) => Some("npm run build"),
+            Recipe::Pyproject(_) => Some("componentize-py"),
+            Recipe::Python(_) => pip(),
+            Recipe::Server(server) => match server.language {
+                Language::Go(_) => None,
+                Language::Node(_) => Some("npm install"),
+                Language::Python(_) => pip(),
+            },
+            Recipe::Image(_) | Recipe::Component(_) | Recipe::Spin(_) | Recipe::Wash(_) | Recipe::Site(_) => {
+                None
+            }
+        };
+        Ok(command.map(String::from))
+    }
+
+    /// For a project without a [`Plan::first_command`], whose recipe needs neither Docker, pip nor Go.
+    pub(super) async fn build_without_commands(&self) -> anyhow::Result<Built> {
+        let built = match self.recipe() {
+            Recipe::JavaScript(javascript) => javascript.bundle_and_collect().await,
+            _ => self.last_result().await,
+        };
+        self.add_assets(built.map_err(|error| self.explain_missing(error))?, None)
+    }
+
     pub(super) async fn run_build(&self, architecture: &str) -> anyhow::Result<Built> {
         if let Some(line) = self.own_command() {
-            let mut shell = process::shell(line);
+            let mut shell = packages::node_shell(line, &self.dir)?;
             if let Recipe::JavaScript(javascript) = self.recipe() {
                 shell.envs(javascript.build_variables());
             }
-            process::run(line, shell.current_dir(&self.dir)).await?;
+            process::run(line, &mut shell).await?;
             if !self.runs_recipe() {
                 return self.last_result().await.map_err(|error| output::unwritten(error, line, &self.dir));
             }
@@ -146,7 +186,7 @@ impl Plan {
             Recipe::Cargo(cargo) => cargo.built().await,
             Recipe::Npm(npm) => npm.built(),
             Recipe::Wash(wash) => wash.built(),
-            Recipe::JavaScript(javascript) => javascript.built().await,
+            Recipe::JavaScript(javascript) => javascript.built(),
             Recipe::Python(python) => python.built(),
             Recipe::Site(site) => site.built(),
             Recipe::Dockerfile(_) | Recipe::Server(_) => {
@@ -178,6 +218,21 @@ impl Plan {
     /// The short hash of its Git commit, with `-dirty` if its files differ from that. `None` outside a repository.
     pub fn commit(&self) -> LocalBoxFuture<'_, Option<String>> {
         Box::pin(git::commit(&self.dir))
+    }
+
+    /// Keeps the commit of the build that has just ended, if its result is in the project. Without it, a version has none.
+    pub fn record_built_commit(&self, commit: Option<&str>) {
+        let _ = std::fs::write(output::build_dir(&self.dir).join(BUILT_COMMIT), commit.unwrap_or_default());
+    }
+
+    /// The commit of the result that `--no-build` deploys. That of the files counts only if nothing of Naru's was built.
+    pub(crate) async fn built_commit(&self) -> Option<String> {
+        if !matches!(self.recipe(), Recipe::JavaScript(_) | Recipe::Python(_)) {
+            return self.commit().await;
+        }
+        std::fs::read_to_string(output::build_dir(&self.dir).join(BUILT_COMMIT))
+            .ok()
+            .filter(|commit| !commit.is_empty())
     }
 
     /// The files and directories that must not be published as assets.

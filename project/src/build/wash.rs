@@ -112,7 +112,7 @@ mod tests {
         assert_eq!(components[1].subscriptions, "x");
         let declared = kind.declared_values().unwrap();
         assert_eq!(
-            [declared.secrets["TOKEN"].as_str(), declared.unset["NARU_TEST_UNSET"]],
+            [declared.secrets["TOKEN"].as_str(), &declared.unset["NARU_TEST_UNSET"]],
             ["hunter2", "--secret"]
         );
     }

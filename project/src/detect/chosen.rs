@@ -5,7 +5,7 @@ use super::{
     server, site, spin, wash,
 };
 use crate::{
-    manifest::naru_toml::{FILE_NAME, Kind, ProjectFile},
+    manifest::naru_toml::{Engine, FILE_NAME, Kind, ProjectFile},
     origin::{Decided, Origin},
     tree::Tree,
 };
@@ -63,6 +63,9 @@ pub fn check_keys(tree: &Tree, file: &ProjectFile, recipe: &Recipe) -> Result<()
         }
     }
     let has_bundle = matches!(recipe, Recipe::JavaScript(project) if project.entry.is_some() || project.wrangler.is_incomplete);
+    if file.engine.is_some() && !has_bundle {
+        return Err(unused(tree, file, &["engine"], recipe));
+    }
     if file.build.intl.is_some() && !has_bundle {
         return Err(unused(tree, file, &["build", "intl"], recipe));
     }
@@ -74,8 +77,12 @@ pub fn check_keys(tree: &Tree, file: &ProjectFile, recipe: &Recipe) -> Result<()
         let place = file.place(tree, &["stores", name.as_str()]);
         return Err(ChoiceError::WrongLabel { place, name: name.clone(), label: label.into() });
     }
-    // Like `kind`, this key chooses the recipe.
-    if file.start.is_some() { check_other_recipes(tree, file, recipe) } else { Ok(()) }
+    // Like `kind`, these keys choose the recipe.
+    if file.start.is_some() || file.engine.is_some() {
+        check_other_recipes(tree, file, recipe)
+    } else {
+        Ok(())
+    }
 }
 
 /// Fails if a path that a deployment reads before its build does not exist. A flag may replace it, so only a report checks this.
@@ -121,10 +128,11 @@ fn check_other_recipes(tree: &Tree, file: &ProjectFile, recipe: &Recipe) -> Resu
             | Recipe::Spin(_)
             | Recipe::Wash(_)
     );
-    let build = &file.build;
+    let (build, has_base) =
+        (&file.build, matches!(recipe, Recipe::Server(_)) || file.engine == Some(Engine::Workerd));
     let keys: [(&[&str], bool); 7] = [
         (&["image"], file.image.is_some() && !matches!(recipe, Recipe::Image(_))),
-        (&["build", "base"], build.base.is_some() && !matches!(recipe, Recipe::Server(_))),
+        (&["build", "base"], build.base.is_some() && !has_base),
         (&["build", "output"], build.output.is_some() && !has_output),
         (&["build", "dockerfile"], build.dockerfile.is_some() && !is_dockerfile),
         (&["build", "context"], build.context.is_some() && !is_dockerfile),

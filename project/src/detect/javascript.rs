@@ -17,15 +17,15 @@ use toml::Table;
 
 use super::{Detected, Recipe, npm};
 use crate::{
-    advice::server_code::SCRIPT_EXTENSIONS,
+    advice::{server_code::SCRIPT_EXTENSIONS, undeclared_stores::UndeclaredStore},
     manifest::{
         declared::{DEFAULT_DATABASE, DeclaredBindings},
-        naru_toml::{DEFAULT_OUTPUT, FILE_NAME, Kind, ProjectFile},
+        naru_toml::{DEFAULT_OUTPUT, Engine, FILE_NAME, Kind, ProjectFile},
         package_name,
         wrangler::{Wrangler, environment, keys},
     },
     origin::{Decided, Origin, Place},
-    tree::{Tree, has_extension, read_json, read_keys},
+    tree::{Tree, has_extension, read_json, read_keys, read_lossy},
 };
 use bindings::AdapterConfig;
 
@@ -35,6 +35,7 @@ const LOCAL_SECRETS: &str = ".dev.vars";
 /// Packages with which a build writes a wrangler file, even if the project has none.
 const GENERATORS: [&str; 2] = ["@astrojs/cloudflare", "@cloudflare/vite-plugin"];
 
+#[derive(Clone)]
 pub struct JavaScript {
     pub dir: PathBuf,
     pub manifest: PathBuf,
@@ -51,13 +52,15 @@ pub struct JavaScript {
     pub environment: Option<String>,
     /// The reason for `entry`.
     pub entry_origin: Origin,
+    /// If it runs on workerd, a clause that can follow "because".
+    pub workerd_reason: Option<Decided<String>>,
     /// Its `naru.toml`, which also applies to the wrangler file that a build writes.
     file: Option<ProjectFile>,
 }
 
 pub fn detect(tree: &Tree, file: Option<&ProjectFile>) -> Detected {
     let dir = tree.dir();
-    let is_chosen = file.is_some_and(|file| file.kind.is_some());
+    let is_chosen = file.is_some_and(|file| file.kind.is_some() || file.engine.is_some());
     if !is_chosen && npm::builds_wasm(dir) {
         return Ok(None);
     }
@@ -81,13 +84,18 @@ pub fn detect(tree: &Tree, file: Option<&ProjectFile>) -> Detected {
     Ok(JavaScript::new(tree, file, wrangler, None)?.map(|project| project.into_recipe(tree)))
 }
 
+/// The key `engine` makes a project JavaScript, also beside `base`.
+pub fn detect_chosen(tree: &Tree, file: Option<&ProjectFile>) -> Detected {
+    if file.is_some_and(|file| file.engine.is_some()) { detect(tree, file) } else { Ok(None) }
+}
+
 /// The names of the sections of the wrangler file. None if `naru.toml` names the program, so that the file has no effect.
 pub fn environments(dir: &Path, file: Option<&ProjectFile>) -> anyhow::Result<BTreeSet<String>> {
     let is_used = file.is_none_or(|file| {
         let names_program = file.image.is_some()
             || file.start.is_some()
             || file.build.output.is_some()
-            || file.build.base.is_some();
+            || (file.build.base.is_some() && file.engine.is_none());
         !names_program && file.kind.is_none_or(|kind| kind == Kind::JavaScript)
     });
     let Some(path) = Wrangler::find(dir).filter(|_| is_used) else { return Ok(BTreeSet::new()) };
@@ -126,6 +134,18 @@ pub fn detect_with_command(tree: &Tree, file: Option<&ProjectFile>) -> Detected 
 }
 
 impl JavaScript {
+    /// Only its entry is searched: other files may belong to another Worker.
+    pub fn undeclared_store(&self) -> Option<UndeclaredStore> {
+        // A build may write another wrangler file.
+        let has_script = read_package(&self.dir).ok()?["scripts"]["build"].is_string();
+        if has_script || self.has_own_command || self.wrangler.build.is_some() {
+            return None;
+        }
+        let source = read_lossy(&self.dir.join(self.entry.as_ref()?));
+        let declarations = read_lossy(&self.wrangler.path) + &serde_json::to_string(&self.config).ok()?;
+        UndeclaredStore::find(&source, &declarations)
+    }
+
     pub fn declared_name(&self) -> anyhow::Result<Option<Decided<String>>> {
         let file = self.manifest.file_name().unwrap_or_default().to_string_lossy();
         let in_package =
@@ -134,7 +154,12 @@ impl JavaScript {
     }
 
     pub fn settings(&self) -> Table {
-        if self.config.has_wrangler_file { self.wrangler.settings() } else { Table::new() }
+        let mut settings =
+            if self.config.has_wrangler_file { self.wrangler.settings() } else { Table::new() };
+        if !self.config.foreign_queues.is_empty() {
+            settings.insert("send-to".into(), self.config.foreign_queues.clone().into());
+        }
+        settings
     }
 
     pub fn declared_bindings(&self) -> DeclaredBindings {
@@ -152,6 +177,52 @@ impl JavaScript {
     pub fn databases(&self) -> BTreeSet<String> {
         let has_database = self.entry.is_some() && !self.wrangler.d1_databases.is_empty();
         has_database.then(|| DEFAULT_DATABASE.into()).into_iter().collect()
+    }
+
+    /// `engine` in `naru.toml`.
+    pub fn chosen_engine(&self) -> Option<Engine> {
+        self.file.as_ref()?.engine
+    }
+
+    /// Its value for the key `engine`. Unless that is set, the build may still find that the bundle needs workerd.
+    pub fn engine(&self) -> Decided<String> {
+        match (&self.workerd_reason, self.chosen_engine()) {
+            (Some(reason), _) => reason.origin.clone().decides(Engine::Workerd.name().into()),
+            (None, Some(engine)) => Origin::key(FILE_NAME, "engine").decides(engine.name().into()),
+            (None, None) => Origin::Default.decides(Engine::Interpreter.name().into()),
+        }
+    }
+
+    /// Whether `naru.toml` says that the application can do without `name`.
+    pub fn waives(&self, name: &str) -> bool {
+        self.file.iter().flat_map(|file| file.allow_missing.iter().flatten()).any(|waiver| waiver == name)
+    }
+
+    pub fn on_workerd(mut self, reason: Decided<String>) -> Self {
+        self.wrangler.use_workerd();
+        Self { workerd_reason: Some(reason), ..self }
+    }
+
+    /// Follows `engine`, or else the wrangler file. A project that waives all bindings of workerd stays with the interpreter.
+    fn with_engine(self, tree: &Tree) -> Self {
+        let reason = match self.chosen_engine() {
+            _ if self.entry.is_none() && !self.wrangler.is_incomplete => None,
+            Some(Engine::Interpreter) => None,
+            Some(Engine::Workerd) => {
+                Some(Origin::key(FILE_NAME, "engine").decides(format!("{FILE_NAME} says so")))
+            }
+            None => {
+                let (mut names, file) =
+                    (self.wrangler.workerd.names().peekable(), tree.relative(&self.manifest));
+                let is_waived = names.peek().is_some() && names.all(|name| self.waives(name));
+                let need = self.wrangler.workerd.need().filter(|_| !is_waived);
+                need.map(|(key, reason)| Origin::key(&file.to_string_lossy(), key).decides(reason.into()))
+            }
+        };
+        match reason {
+            Some(reason) => self.on_workerd(reason),
+            None => self,
+        }
     }
 
     /// `intl` under `[build]`.
@@ -214,7 +285,7 @@ impl JavaScript {
         config.environment = environment.map(String::from);
         let own_assets = file.and_then(|file| file.assets.as_ref()?.directory.as_ref()).map(PathBuf::from);
         let assets_dir = own_assets.or_else(|| Some(wrangler.as_ref()?.assets.as_ref()?.dir.clone()));
-        Ok(Some(Self {
+        let project = Self {
             dir: dir.to_owned(),
             manifest,
             entry,
@@ -224,8 +295,10 @@ impl JavaScript {
             has_own_command: file.is_some_and(|file| file.build.command.is_some()),
             environment: environment.map(String::from),
             entry_origin,
+            workerd_reason: None,
             file: file.cloned(),
-        }))
+        };
+        Ok(Some(project.with_engine(tree)))
     }
 
     /// The project as the wrangler file of its last build describes it, if there is one.

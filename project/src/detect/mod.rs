@@ -44,6 +44,7 @@ type Detector = fn(&Tree, Option<&ProjectFile>) -> Detected;
 const DETECTORS: &[Detector] = &[
     custom::detect_image,
     dockerfile::detect_chosen,
+    javascript::detect_chosen,
     server::detect_chosen,
     spin::detect,
     wash::detect,

@@ -10,7 +10,7 @@ use crate::{
     advice::framework_config,
     manifest::naru_toml::{DEFAULT_OUTPUT, FILE_NAME, ProjectFile, named_assets, named_output},
     origin::{Decided, Origin, Place},
-    tree::{Tree, read_json},
+    tree::{Tree, read_json, read_lossy},
 };
 
 pub const MANIFEST: &str = "package.json";
@@ -130,7 +130,9 @@ pub fn server(tree: &Tree, package: &Value) -> Option<Decided<String>> {
     }
     let mut words = package["scripts"]["start"].as_str()?.rsplit(" && ").next()?.split(' ');
     // Older build tools start their development server in this way.
-    let has_pages = tree.has("public/index.html") && package["scripts"]["build"].is_string();
+    let has_pages = tree.has("public/index.html")
+        && package["scripts"]["build"].is_string()
+        && !read_lossy(&tree.path("Procfile")).lines().any(|line| line.starts_with("web: node "));
     (words.any(|word| ["node", "nodemon", "ts-node", "tsx"].contains(&word)) && !has_pages)
         .then(|| Origin::key(MANIFEST, "scripts.start").decides("a script \"start\"".into()))
 }

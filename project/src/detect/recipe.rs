@@ -163,6 +163,7 @@ impl Recipe {
             (Self::JavaScript(_), ["env", name]) => format!("vars.{name}"),
             (Self::JavaScript(_), ["migrations"]) => "d1_databases".into(),
             (Self::JavaScript(_), ["queues"]) => "queues.consumers".into(),
+            (Self::JavaScript(_), ["send-to"]) => "queues.producers".into(),
             (Self::JavaScript(_), ["schedules"]) => "triggers.crons".into(),
             (Self::Wash(_), ["storage", ..]) => "dev.volumes".into(),
             (Self::Wash(_), ["scaling", ..]) => "dev.service".into(),

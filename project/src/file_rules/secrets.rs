@@ -66,6 +66,10 @@ struct KubeconfigUser {
 impl Secret {
     pub fn by_name(path: &Path) -> Option<Self> {
         let name = path.file_name()?.to_string_lossy().to_lowercase();
+        // A file of `naru build` has the settings and the code.
+        if Path::new(&name).extension().is_some_and(|extension| extension == "naru") {
+            return Some(Self::Settings);
+        }
         let matches = |pattern: &str| match (pattern.strip_prefix('*'), pattern.strip_suffix('*')) {
             (Some(end), _) => name.ends_with(end),
             (_, Some(start)) => name.starts_with(start),

@@ -50,7 +50,8 @@ impl GitConfig {
         Self {
             excludes_file: get("--path", "core.excludesFile")
                 .map(PathBuf::from)
-                .or_else(gitconfig_excludes_path),
+                // A confined build cannot read the user's rules, and they are not meant for a stranger's project.
+                .or_else(|| gitconfig_excludes_path().filter(|path| std::fs::File::open(path).is_ok())),
             ignores_case: get("--bool", "core.ignoreCase").is_some_and(|value| value == "true"),
         }
     }

@@ -81,10 +81,10 @@ pub struct Compose {
 }
 
 /// A service that the project's own one connects to, such as its database.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Dependency {
     /// One of [`FILE_NAMES`].
-    pub file: &'static str,
+    pub file: String,
     pub name: String,
     /// The project's variables that have its address, with their siblings, such as `DB_PASSWORD` beside `DB_HOST`.
     pub variables: Vec<String>,
@@ -156,7 +156,7 @@ impl Dependency {
         }
         let variables = environment.keys().filter(|variable| prefixes.contains(&prefix(variable)));
         Some(Self {
-            file: other.file,
+            file: other.file.into(),
             name: name.to_owned(),
             variables: variables.cloned().collect(),
             has_outside_variables: own.get("env_file").is_some()

@@ -8,29 +8,35 @@ use super::compose::Dependency;
 pub const DEFAULT_DATABASE: &str = "default";
 
 /// The values that a manifest declares, and that are no part of the image.
-#[derive(Default)]
+#[derive(Default, serde::Serialize, serde::Deserialize)]
 pub struct DeclaredValues {
     /// By name.
     pub secrets: BTreeMap<String, String>,
     /// For each secret, also an unset one, whether only some components see it.
     pub is_scoped: BTreeMap<String, bool>,
     /// The names that this process's environment should have had, each with the flag that gives it instead.
-    pub unset: BTreeMap<String, &'static str>,
+    pub unset: BTreeMap<String, String>,
     /// The names whose value in the image is a URL on localhost, in a workload that has no service to listen there.
     pub local_urls: BTreeSet<String>,
 }
 
 /// The parts of a manifest that may be absent when the application runs, such as those of a Worker's `env`.
-#[derive(Default, Clone)]
+#[derive(Default, Clone, serde::Serialize, serde::Deserialize)]
 pub struct DeclaredBindings {
     /// The bindings that Naru does not provide, each with its key in the wrangler file, such as `ai`.
     pub missing: BTreeMap<String, String>,
     /// The globals that a bundle uses, and that Naru does not provide. They are waived like bindings.
-    pub missing_globals: Vec<&'static str>,
+    pub missing_globals: Vec<String>,
     /// The bindings to other applications, each with the application's name.
     pub services: BTreeMap<String, String>,
     /// The labels of the key-value stores behind its KV namespaces.
     pub key_value_labels: Vec<String>,
+    /// The missing bindings that workerd has.
+    pub on_workerd: BTreeSet<String>,
+    /// The keys of the classes of Durable Objects that a migration has deleted.
+    pub deleted_classes: BTreeSet<String>,
+    /// The former names of the classes that a migration has renamed.
+    pub renamed_classes: BTreeSet<String>,
     /// The names of the required secrets.
     pub secrets: BTreeSet<String>,
     /// An error message, if bindings are only in an environment that was not selected.
@@ -38,6 +44,8 @@ pub struct DeclaredBindings {
     /// The keys that Naru neither follows nor knows to be harmless, each with its file. They are waived like bindings.
     pub unsupported_keys: BTreeMap<String, String>,
     pub default_url: DefaultUrl,
+    /// The hosts at which Cloudflare would serve it.
+    pub route_hosts: BTreeSet<String>,
     /// The ports that a Compose file does not open to everyone. With one of them, [`DefaultUrl::Unpublished`] applies.
     pub unpublished_ports: Vec<u16>,
     /// The image's `VOLUME`s that come from a Compose file, and not from the Dockerfile.
@@ -49,7 +57,7 @@ pub struct DeclaredBindings {
 }
 
 /// A manifest's rule for a public URL that the user has not chosen.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum DefaultUrl {
     #[default]
     Allowed,
@@ -65,7 +73,7 @@ impl DeclaredBindings {
     /// The names of the missing bindings and globals.
     pub fn missing_names(&self) -> Vec<&str> {
         let mut names: Vec<&str> = self.missing.keys().map(String::as_str).collect();
-        names.extend_from_slice(&self.missing_globals);
+        names.extend(self.missing_globals.iter().map(String::as_str));
         names
     }
 
@@ -84,7 +92,15 @@ impl DeclaredBindings {
             Some(key) => format!("the binding {name} of `{key}`"),
             None => format!("the global {name}"),
         });
-        format!("Naru does not provide {}", subjects.collect::<Vec<_>>().join(", "))
+        let subjects = subjects.collect::<Vec<_>>().join(", ");
+        if names.iter().all(|name| {
+            self.on_workerd.contains(*name) || self.missing_globals.iter().any(|global| global == name)
+        }) {
+            return format!(
+                "Naru's interpreter does not provide {subjects} (`engine = \"workerd\"` in naru.toml does)"
+            );
+        }
+        format!("Naru does not provide {subjects}")
     }
 }
 

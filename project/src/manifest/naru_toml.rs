@@ -15,12 +15,12 @@ use std::{
 
 use anyhow::anyhow;
 use naru_annotations::edit_distance;
-use naru_application::{names::ApplicationName, queue::check_schedule};
+use naru_application::{names::ApplicationName, queue::check_schedule, send_to};
 use naru_model::{image_name::ImageName, validation::names::is_dns1123_label};
 use naru_routing::client_limits::{BODY_SIZE_FORMAT, REQUESTS_FORMAT, parse_body_size, parse_rate};
 use schemars::JsonSchema;
 use serde::{
-    Deserialize, Deserializer, Serialize,
+    Deserialize, Deserializer, Serialize, Serializer,
     de::{Error as _, MapAccess, Visitor, value::MapAccessDeserializer},
 };
 use toml::de::DeTable;
@@ -35,7 +35,7 @@ use crate::{
     tree::{ReadError, Tree, line_at, pasted_text_hint, read_lossy, read_text},
 };
 
-pub use kind::Kind;
+pub use kind::{Engine, Kind};
 
 pub const FILE_NAME: &str = "naru.toml";
 /// The file that a build command writes, unless `naru.toml` names another.
@@ -52,6 +52,9 @@ pub struct ProjectFile {
     /// The default comes from the project's manifest or directory.
     #[serde(deserialize_with = "name", skip_serializing)]
     pub name: Option<String>,
+    /// The directories of [several projects](../guides/several-services.md), which are deployed as one. The file then has no other key.
+    #[serde(skip_serializing)]
+    pub members: Option<Vec<String>>,
     /// One of [the kinds](projects.md#kinds). By default, the files decide.
     #[serde(skip_serializing)]
     #[schemars(with = "Option<String>")]
@@ -59,6 +62,10 @@ pub struct ProjectFile {
     /// JavaScript's module with the handler, Python's `module:name` or `module:factory()`, or the directory of Go's package `main`.
     #[serde(deserialize_with = "not_blank", skip_serializing)]
     pub entry: Option<String>,
+    /// JavaScript's [engine](javascript.md#engines): `interpreter` or `workerd`. By default, workerd only if the project needs it.
+    #[serde(skip_serializing)]
+    #[schemars(with = "Option<String>")]
+    pub engine: Option<Engine>,
     /// The shell command that starts a Node.js server.
     #[serde(deserialize_with = "not_blank", skip_serializing)]
     pub start: Option<String>,
@@ -71,9 +78,14 @@ pub struct ProjectFile {
     /// `public` (the default with HTTP), `private` (HTTP in the cluster), `tcp` (in the cluster) or `none`.
     #[schemars(with = "Option<String>")]
     pub expose: Option<Expose>,
-    /// The host names of a public application. Flag: `--host`.
+    /// The host names of a public application, [perhaps with paths](../guides/front-door.md). Flag: `--host`.
     #[serde(deserialize_with = "hosts")]
     pub hosts: Option<Vec<String>>,
+    /// Host names whose visitors are sent to the first of `hosts`.
+    #[serde(deserialize_with = "host_names")]
+    pub redirect_hosts: Option<Vec<String>>,
+    /// `false` keeps gateways from [compressing text](gateways.md#compression).
+    pub compress: Option<bool>,
     /// A Secret of the type `kubernetes.io/tls`, for the hosts.
     #[serde(deserialize_with = "object_name")]
     pub tls_secret: Option<String>,
@@ -84,7 +96,7 @@ pub struct ProjectFile {
     /// A path that must respond with success before a pod gets requests.
     #[serde(deserialize_with = "url_path")]
     pub health_path: Option<String>,
-    /// `false` skips [the first request](deploying.md#the-first-request).
+    /// `false` skips [the first request](deploying.md#the-first-request), or the check of a Linux server's start.
     pub first_request: Option<bool>,
     /// The maximum for [autoscaling](deploying.md#autoscaling).
     pub max_replicas: Option<NonZeroU16>,
@@ -103,6 +115,9 @@ pub struct ProjectFile {
     pub env: BTreeMap<String, String>,
     /// The namespace's key-value store for a label, as in `cache = "shared"`. Applications that name the same store share it.
     pub stores: BTreeMap<String, String>,
+    /// [The queues of other applications](queues.md#send-to-another-application) that the program sends to, such as `orders.mail`.
+    #[serde(deserialize_with = "queue_names", serialize_with = "by_name")]
+    pub send_to: Option<Vec<String>>,
     /// A strategic merge patch of the pod template, whose container is `main`.
     pub pod_template_patch: Option<BTreeMap<String, serde_json::Value>>,
     /// The keys that differ in each [environment](../guides/environments.md).
@@ -115,6 +130,7 @@ pub struct ProjectFile {
     /// The whole file as the user has written it, with all environments.
     #[serde(skip)]
     pub written: toml::Table,
+    pub logins: Option<Vec<Login>>,
     pub queues: Option<Vec<Queue>>,
     pub schedules: Option<Vec<Schedule>>,
     #[serde(skip_serializing)]
@@ -125,6 +141,28 @@ pub struct ProjectFile {
     pub scaling: Scaling,
     pub storage: Storage,
     pub backup: Backup,
+}
+
+/// It is read as users write it, and serialized as an Application has it.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all(serialize = "camelCase", deserialize = "kebab-case"), default, deny_unknown_fields)]
+pub struct Login {
+    /// The path at and below which visitors need [the login](../guides/front-door.md#a-login). The default is `/`.
+    #[serde(deserialize_with = "path_prefix")]
+    path: Option<String>,
+    /// A Secret whose key `auth` has lines of `htpasswd`.
+    #[serde(deserialize_with = "object_name")]
+    passwords: Option<String>,
+    /// Or else an application that admits a request with the status 200.
+    #[serde(deserialize_with = "object_name")]
+    pub service: Option<String>,
+    /// A path that is put before that of the request to the service.
+    #[serde(deserialize_with = "path_prefix")]
+    prefix: Option<String>,
+    /// The visitor's headers that the service gets, beside `Authorization`, `Cookie`, `Accept` and `X-Forwarded-…`.
+    request_headers: Vec<String>,
+    /// The headers of the service's response that the application gets, such as `X-User`.
+    response_headers: Vec<String>,
 }
 
 /// It is read as users write it, and serialized as an Application has it.
@@ -172,7 +210,7 @@ pub struct Schedule {
 #[derive(Debug, Clone, Default, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Build {
-    /// The base image, with which the project runs as [a Linux server](projects.md#servers).
+    /// The base image, with which the project runs as [a Linux server](projects.md#servers), or that of `engine = "workerd"`.
     #[serde(deserialize_with = "image")]
     pub base: Option<String>,
     /// A shell command that replaces the usual build.
@@ -293,6 +331,18 @@ impl ProjectFile {
         if environment.is_none() { Ok(Some(file)) } else { file.over(toml::Table::new()).map(Some) }
     }
 
+    /// As [`Self::read`], for a command that concerns one project.
+    pub fn read_single(dir: &Path, environment: Option<&str>) -> anyhow::Result<Option<Self>> {
+        let file = Self::read(dir, environment)?;
+        if let Some(members) = file.as_ref().and_then(|file| file.members.as_ref()) {
+            anyhow::bail!(
+                "this project has the members {}: name one with --app, or go to its directory",
+                members.join(", ")
+            );
+        }
+        Ok(file)
+    }
+
     /// The file on top of `defaults`. Tables are merged entry by entry.
     pub fn over(&self, defaults: toml::Table) -> anyhow::Result<Self> {
         let merged = self.table_over(defaults);
@@ -361,6 +411,18 @@ impl ProjectFile {
             format!("line {line}: {message}{}", pasted_text_hint(text, line))
         })?;
         file.check()?;
+        if let Some(members) = &file.members {
+            let keys = DeTable::parse(text)
+                .map(|table| table.into_inner().into_iter().map(|(key, _)| key.into_inner()));
+            if let Some(key) = keys.into_iter().flatten().find(|key| key != "members") {
+                return Err(format!(
+                    "`members`: a file with members has no other key: move `{key}` to a member's {FILE_NAME}"
+                ));
+            }
+            if members.is_empty() {
+                return Err("`members`: name at least one directory".into());
+            }
+        }
         for (name, section) in &file.environments {
             section.check_section(name).map_err(|reason| format!("[environments.{name}]: {reason}"))?;
         }
@@ -369,9 +431,9 @@ impl ProjectFile {
 
     fn check_section(&self, name: &str) -> Result<(), String> {
         environment::label(name).map_err(|error| error.to_string())?;
-        if self.name.is_some() || !self.environments.is_empty() {
+        if self.name.is_some() || self.members.is_some() || !self.environments.is_empty() {
             return Err(
-                "`name` and `environments` belong at the top level, since all environments share them".into(),
+                "`name`, `members` and `environments` belong at the top level, since all environments share them".into(),
             );
         }
         self.check()
@@ -492,7 +554,10 @@ checked! {
     idle_timeout: one(checks::idle_timeout) -> String;
     time_zone: one(|text| check_schedule("* * * * *", Some(text)).map(|()| text.to_owned())) -> String;
     fallback: one(check_fallback) -> String;
+    path_prefix: one(checks::path_prefix) -> String;
     hosts: each(checks::host) -> Vec<String>;
+    host_names: each(checks::host_name) -> Vec<String>;
+    queue_names: each(check_queue_name) -> Vec<String>;
     directories: each(checks::container_dir) -> Vec<String>;
     patterns: each(|text| glob::Pattern::new(text).map(|_| text.to_owned()).map_err(|error| error.msg.to_owned())) -> Vec<String>;
 }
@@ -533,6 +598,22 @@ fn label<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> {
         is_dns1123_label(text).then(|| text.to_owned()).ok_or_else(reason)
     };
     one(input, check).map(Option::unwrap_or_default)
+}
+
+fn check_queue_name(text: &str) -> Result<String, String> {
+    let reason = || {
+        "must be APPLICATION.QUEUE or QUEUE, each with up to 63 lower-case letters, digits and inner '-'"
+            .into()
+    };
+    (is_dns1123_label(text) || send_to::split(text).is_some()).then(|| text.to_owned()).ok_or_else(reason)
+}
+
+/// An Application has each Queue by the name that guests use. The deployment adds the owner to a Queue that lacks it.
+#[expect(clippy::ref_option, reason = "serde passes a reference to the field")]
+fn by_name<S: Serializer>(names: &Option<Vec<String>>, output: S) -> Result<S::Ok, S::Error> {
+    let queues =
+        names.as_ref().map(|names| names.iter().map(|name| (name, name)).collect::<BTreeMap<_, _>>());
+    queues.serialize(output)
 }
 
 fn command_line<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Vec<String>>, D::Error> {
@@ -591,7 +672,7 @@ mod tests {
                 "line 1: the value must be a string, not a table: the settings of an environment",
             ),
             ("[environments.qa]\nhost = []", "line 2: unknown key `host`: did you mean `hosts`?"),
-            ("[environments.qa]\nname = 'a'", "[environments.qa]: `name` and"),
+            ("[environments.qa]\nname = 'a'", "[environments.qa]: `name`, `members` and"),
             ("name = 'My Shop'", "line 1: \"My Shop\": a name begins with a letter"),
             (
                 "expose = 'internal'",

@@ -13,7 +13,8 @@ use crate::program::{DataUse, Trigger};
 pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
     let name = &target.name.name;
     let previous = merged.spec.version.program;
-    let kind = program_kind(target.data_use, previous);
+    let is_workerd = merged.spec.version.workerd.is_some();
+    let kind = if is_workerd { ProgramKind::Process } else { program_kind(target.data_use, previous) };
     merged.spec.version.program = Some(kind);
     choose_exposure(merged, target, previous)?;
 
@@ -31,6 +32,9 @@ pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
     if exposure != Exposure::Public {
         let keys = [
             "hosts",
+            "redirect-hosts",
+            "logins",
+            "compress",
             "tls-secret",
             "limits.body-size",
             "limits.connections-per-client",
@@ -71,6 +75,10 @@ pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
             let stores: Vec<_> = stores.collect();
             let keys = ["limits.request-timeout", "migrations", "runtime-config"].into_iter();
             let keys: Vec<_> = keys.chain(stores.iter().map(String::as_str)).collect();
+            merged.exclude(
+                &["send-to"],
+                &format!("{name} is a Linux image, which sends messages through the cluster's API"),
+            )?;
             merged.exclude(&keys, &format!("{name} is a Linux image"))
         }
         DataUse::Wasm { trigger: Trigger::Command, .. } => merged
@@ -91,6 +99,7 @@ pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
 pub fn announce_replicas(merged: &mut Merged, target: &Target<'_>) {
     let has_two = |spec: &ApplicationSpec| {
         spec.version.program.unwrap_or_default() == ProgramKind::Process
+            && spec.version.workerd.is_none()
             && has_two_replicas_by_default(target.name, spec)
     };
     if target.existing.is_some() && has_two(&merged.spec) && !target.current().is_some_and(has_two) {
@@ -131,6 +140,7 @@ fn fit_static_site(merged: &mut Merged, name: &str) -> anyhow::Result<()> {
         "release",
         "runtime-config",
         "schedules",
+        "send-to",
         "storage.paths",
     ];
     let keys: Vec<_> = keys.into_iter().chain(entries.iter().map(String::as_str)).collect();
@@ -156,7 +166,9 @@ fn take_exposed_port(merged: &mut Merged, ports: &[u16]) {
 /// A program that cannot be read is taken to be like the `previous` one.
 fn program_kind(data_use: &DataUse, previous: Option<ProgramKind>) -> ProgramKind {
     match data_use {
-        DataUse::Wasm { trigger: Trigger::Command, .. } | DataUse::Linux { .. } => ProgramKind::Process,
+        DataUse::Wasm { trigger: Trigger::Command, .. } | DataUse::Linux { .. } | DataUse::Workerd(_) => {
+            ProgramKind::Process
+        }
         DataUse::Wasm { trigger: Trigger::Messages { .. }, .. } => ProgramKind::Subscriber,
         DataUse::Wasm { trigger: Trigger::WithService { .. }, .. } => ProgramKind::WithService,
         DataUse::Wasm { volumes, .. } if volumes.is_empty() => ProgramKind::Stateless,

@@ -52,10 +52,12 @@ impl Inputs {
         let refused: Vec<_> =
             bindings.missing_names().into_iter().filter(|name| !waivers.contains(*name)).collect();
         // Unlike a call of AI or analytics, a Durable Object is usually the core of its application.
-        let is_durable =
-            |name: &&str| bindings.missing.get(*name).is_some_and(|key| key == "durable_objects");
-        let caveat = if refused.iter().any(is_durable) {
-            " (a feature that uses a Durable Object cannot work here until it is rewritten, as for D1)"
+        let is_foreign = |name: &&str| {
+            !bindings.on_workerd.contains(*name)
+                && bindings.missing.get(*name).is_some_and(|key| key == "durable_objects")
+        };
+        let caveat = if refused.iter().any(is_foreign) {
+            " (a Durable Object cannot have a container, or be of another Worker)"
         } else {
             ""
         };

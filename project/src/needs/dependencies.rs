@@ -51,6 +51,16 @@ pub(super) fn check(
     {
         bail!("{}; {}", database.describe(), waiver(LocalDatabase::WAIVER));
     }
+    if let Some(store) = inputs.undeclared_store.as_ref().filter(|store| !waivers.contains(&store.name)) {
+        bail!("{}; {}", store.describe(), waiver(&store.name));
+    }
+    if let Some((name, host)) = foreign_urls(inputs).find(|(name, _)| !waivers.contains(*name)) {
+        bail!(
+            "the variable {name} leads to {host}, a route of the wrangler file that this application would not serve: set it \
+             to the application's own URL in that file, or give --host {host}; {}",
+            waiver(name)
+        );
+    }
     let is_settled = |name: &str| variables.contains_key(name) || waivers.contains(name);
     let unset: Vec<_> =
         inputs.example_variables.iter().filter(|variable| !is_settled(&variable.name)).collect();
@@ -67,6 +77,24 @@ pub(super) fn check(
         );
     }
     Ok(())
+}
+
+/// The variables with the URL of one of a Worker's routes that is not among its hosts, each with that host. Its links and forms
+/// would lead visitors to another deployment.
+pub(super) fn foreign_urls(inputs: &Inputs) -> impl Iterator<Item = (&str, &str)> {
+    let settings: BTreeMap<_, _> = inputs.file.iter().flatten().chain(&inputs.flags).collect();
+    let own = settings.get(&"hosts".to_owned()).and_then(|hosts| hosts.as_array());
+    let is_own = move |host: &str| {
+        own.into_iter()
+            .flatten()
+            .filter_map(|own| own.as_str()?.split('/').next())
+            .any(|own| own.eq_ignore_ascii_case(host))
+    };
+    settings.into_iter().filter_map(move |(key, value)| {
+        let (name, (_, address)) = (key.strip_prefix("env.")?, value.as_str()?.split_once("://")?);
+        let host = inputs.bindings.route_hosts.get(address.split(['/', ':']).next()?)?;
+        (!is_own(host) && !inputs.secrets.contains_key(name)).then_some((name, host.as_str()))
+    })
 }
 
 /// The variables and secrets that the application gets. A secret that was set earlier has an empty value here.

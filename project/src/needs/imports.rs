@@ -9,7 +9,7 @@ use naru_application::names::{ALLOW_MISSING, FILE_KEYS};
 
 use super::{Existing, Inputs, Target, merge::Merged};
 use crate::{
-    advice::local_servers::LocalDatabase,
+    advice::{local_servers::LocalDatabase, outside_databases::OutsideDatabase},
     manifest::python_requirement::PYTHON_WAIVER,
     program::{DataUse, Missing, short_name},
     shell::shell_word,
@@ -42,7 +42,10 @@ pub fn check(merged: &mut Merged, inputs: &Inputs, target: &Target<'_>) -> anyho
             || bindings.unsupported_keys.contains_key(name)
             || bindings.compose_dependencies.iter().any(|dependency| dependency.name == name)
             || inputs.example_variables.iter().any(|variable| variable.name == name)
+            || inputs.undeclared_store.as_ref().is_some_and(|store| store.name == name)
+            || super::dependencies::foreign_urls(inputs).any(|(variable, _)| variable == name)
             || (name == LocalDatabase::WAIVER && inputs.local_database.is_some())
+            || (name == OutsideDatabase::WAIVER && inputs.is_server)
             || (name == PYTHON_WAIVER && bindings.python_conflict.is_some())
     };
     let Some(components) = components(merged, target) else { return Ok(waivers) };
@@ -112,7 +115,7 @@ pub fn waivers(inputs: &Inputs, existing: Option<&Existing>) -> BTreeSet<String>
 fn components<'a>(merged: &mut Merged, target: &Target<'a>) -> Option<&'a [Missing]> {
     let reason = match target.data_use {
         DataUse::Wasm { missing, .. } => return Some(missing),
-        DataUse::Linux { .. } => return Some(&[]),
+        DataUse::Linux { .. } | DataUse::Workerd(_) => return Some(&[]),
         DataUse::WasmImage => "an uploaded image cannot be downloaded",
         DataUse::Unknown { reason } => reason.as_str(),
     };

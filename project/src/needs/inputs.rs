@@ -6,12 +6,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use naru_application::names::RUNTIME_CONFIG_KEY;
 use naru_model::validation::names::config_map_key;
+use serde::{Deserialize, Serialize};
 
 use super::{
-    Source, migrations, runtime_config,
+    BuildFile, Source, migrations, runtime_config,
     settings::{Settings, settings},
 };
 use crate::{
@@ -20,6 +21,8 @@ use crate::{
         data_files::DataFile,
         example_variables::{self, ExampleVariable},
         local_servers::{LocalDatabase, LocalServers},
+        outside_databases::OutsideDatabase,
+        undeclared_stores::UndeclaredStore,
     },
     build::Artifact,
     detect::{Recipe, server::Language},
@@ -30,28 +33,34 @@ use crate::{
     },
     plan::Plan,
     schema::DjangoSetup,
-    tree::has_extension,
 };
 
 const PULL_SECRET: &str = "image-pull-secret";
 
-/// The user's settings, read and checked.
-#[derive(Default)]
+/// The user's settings, read and checked. A build file has all that does not come from the command line.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Inputs {
     /// `None` without a `naru.toml`.
     pub(super) file: Option<Settings>,
+    #[serde(skip)]
     pub(super) flags: Settings,
+    #[serde(skip)]
     pub(super) unset: Vec<String>,
+    #[serde(skip)]
     pub(super) secrets: BTreeMap<String, String>,
     /// Its secrets are among `secrets`, too.
     pub(super) declared: DeclaredValues,
     pub(super) bindings: DeclaredBindings,
     pub(super) migrations: BTreeMap<String, String>,
+    #[serde(skip)]
     pub(super) runtime_config: Option<String>,
     pub(super) is_project: bool,
     pub(super) project_name: Option<String>,
     /// The name of a project beside an image, a file or assets, which is not public, and whose settings do not apply.
+    #[serde(skip)]
     pub(super) private_project: Option<String>,
+    #[serde(skip)]
     pub(super) environment: Option<String>,
     /// Whether the project becomes a Linux image without a Dockerfile.
     pub(super) is_server: bool,
@@ -59,14 +68,18 @@ pub struct Inputs {
     pub(super) is_django: bool,
     /// See [`crate::Plan::django_setup`].
     pub(super) django_setup: Option<DjangoSetup>,
+    #[serde(skip)]
     pub(super) may_change_kind: bool,
     /// A clause that says why the project seems to keep data among its files.
     pub(super) data_sign: Option<String>,
-    /// The modules of a Python server, relative to its project.
-    pub(super) python_modules: Vec<String>,
+    /// Those that a server's code names.
+    pub(super) outside_databases: Vec<OutsideDatabase>,
+    /// The files of Python as WebAssembly that are in one of the named `storage.paths`, relative to the project.
+    pub(super) hidden_files: Vec<PathBuf>,
     pub(super) local_servers: LocalServers,
     pub(super) local_database: Option<LocalDatabase>,
     pub(super) example_variables: Vec<ExampleVariable>,
+    pub(super) undeclared_store: Option<UndeclaredStore>,
     /// The secrets that must each have the URL of a database: those of Hyperdrive bindings.
     pub(super) address_secrets: Vec<String>,
     /// See [`crate::Plan::build_time_variables`].
@@ -76,6 +89,9 @@ pub struct Inputs {
     /// Those about files that no plan reads.
     pub(super) other_warnings: Vec<String>,
     pub(super) notes: Vec<String>,
+    /// Whether it has the findings of its build already.
+    #[serde(skip)]
+    is_stored: bool,
 }
 
 impl Inputs {
@@ -117,17 +133,25 @@ impl Inputs {
 
     /// Adds the findings of a build. The flags and the files that they name are not read again: one may be a pipe.
     pub fn add_artifact(&mut self, artifact: &Artifact) -> anyhow::Result<()> {
+        if self.is_stored {
+            return Ok(());
+        }
         if let Some(plan) = &artifact.revised_plan {
             self.file = plan.file().map(settings);
             self.follow(Some(plan), Some(plan.dir()))?;
         }
-        self.bindings.missing_globals.clone_from(&artifact.missing_globals);
+        self.bindings.missing_globals =
+            artifact.missing_globals.iter().map(|name| (*name).to_owned()).collect();
         self.bindings.python_conflict.clone_from(&artifact.python_conflict);
         self.bindings.unsupported_keys.extend(artifact.program.access_keys.clone());
         Ok(())
     }
 
     pub(super) fn of_session(source: &Source, args: &ProgramArgs) -> anyhow::Result<Self> {
+        ensure!(
+            source.build_file.is_none(),
+            "a file of `naru build` can only be deployed: give the project's directory"
+        );
         ensure!(
             source.plan().is_some() || source.environment.is_none(),
             "only a project has settings for an environment: leave out --environment"
@@ -169,6 +193,9 @@ impl Inputs {
             },
             ..flags
         };
+        if let Some(build) = &source.build_file {
+            return Self::of_build_file(build, source.environment.as_deref(), args, settings(&flags), unset);
+        }
         let plan = source.plan();
         let (file, dir) = match &source.own_project {
             Some(own) => (own.settings.clone(), Some(own.dir.as_path())),
@@ -202,11 +229,67 @@ impl Inputs {
         Ok(inputs)
     }
 
+    fn of_build_file(
+        build: &BuildFile,
+        environment: Option<&str>,
+        args: &ProgramArgs,
+        flags: Settings,
+        unset: Vec<String>,
+    ) -> anyhow::Result<Self> {
+        let subject =
+            environment.map_or_else(|| "the top level".into(), |name| format!("the environment {name}"));
+        let stored = build.environments.get(environment.unwrap_or_default());
+        let stored = stored.with_context(|| {
+            format!("the file is not for {subject}: add that to the project, and build it again")
+        })?;
+        let stored = stored.as_ref().map_err(|problem| {
+            anyhow!("the file is not for {subject}, which needs a build of its own: {problem}")
+        })?;
+        let mut inputs = Self {
+            flags,
+            unset,
+            secrets: read_secrets(&args.secret)?,
+            runtime_config: args.runtime_config.as_deref().map(runtime_config::read).transpose()?,
+            environment: environment.map(String::from),
+            is_stored: true,
+            ..Self::deserialize(stored).context("the file's settings cannot be read: build it again")?
+        };
+        ensure!(
+            !inputs.flags.contains_key("storage.enabled"),
+            "--no-storage decides about the build: put `storage.enabled = false` into naru.toml, and build again"
+        );
+        let has_key = |key: &str| inputs.path_in_file(Some(Path::new("")), key).is_some();
+        ensure!(
+            inputs.runtime_config.is_some() || !has_key("runtime-config"),
+            "the project has a `runtime-config`, whose credentials are not in the file: give it as --runtime-config"
+        );
+        runtime_config::check_redis_labels(
+            inputs.runtime_config.as_deref().unwrap_or_default(),
+            &inputs.bindings.key_value_labels,
+        )?;
+        if let Some(path) = &args.migrations {
+            inputs.migrations = migrations::read(path, None).context("migrations")?;
+        } else if !has_key("migrations") {
+            inputs.migrations.clear();
+        }
+        Ok(inputs)
+    }
+
     /// The path that the file has at `key`. `dir` is the file's directory.
     fn path_in_file(&self, dir: Option<&Path>, key: &str) -> Option<PathBuf> {
         let path =
             self.file.as_ref()?.get(key)?.as_str().filter(|_| self.unset.iter().all(|name| name != key))?;
         Some(dir?.join(path))
+    }
+
+    /// The `storage.paths` of the flags and of the file.
+    fn storage_paths(&self) -> Vec<String> {
+        let lists = self
+            .file
+            .iter()
+            .chain([&self.flags])
+            .filter_map(|settings| settings.get("storage.paths")?.as_array());
+        lists.flatten().filter_map(|path| path.as_str().map(String::from)).collect()
     }
 
     fn add_declared(&mut self, mut declared: DeclaredValues) -> anyhow::Result<()> {
@@ -248,20 +331,20 @@ impl Inputs {
             plan.tree().has("manage.py") || matches!(self.django_setup, Some(DjangoSetup::Entry(_)));
         self.build_time_variables = plan.build_time_variables();
         self.warnings = plan.warnings();
+        self.hidden_files = plan.files_under_volume(&self.storage_paths())?;
         match plan.recipe() {
             Recipe::Server(server) => {
                 self.is_server = true;
                 let code = Code::read(plan.dir())?;
                 server.check_stores(&code)?;
-                let sqlite = code.sqlite().map(|file| format!("{file} uses SQLite"));
+                let sqlite = code.sqlite_on_disk().map(|file| format!("{file} uses SQLite"));
                 self.data_sign = sqlite.or_else(|| Some(DataFile::find(&plan.tree(), &code)?.describe()));
                 self.local_database = LocalDatabase::find(&code);
+                self.outside_databases = OutsideDatabase::find(&code);
                 if matches!(server.language, Language::Node(_)) {
                     self.example_variables = example_variables::find(&plan.tree())?;
                 }
                 if matches!(server.language, Language::Python(_)) {
-                    let modules = code.files().filter(|(name, _)| has_extension(Path::new(name), &["py"]));
-                    self.python_modules = modules.map(|(name, _)| name.to_owned()).collect();
                     self.example_variables = example_variables::find_in_python(&plan.tree())?;
                 }
             }
@@ -278,6 +361,7 @@ impl Inputs {
             }
             Recipe::JavaScript(javascript) => {
                 self.address_secrets = javascript.address_secrets();
+                self.undeclared_store = javascript.undeclared_store();
                 self.example_variables = example_variables::find(&plan.tree())?;
             }
             _ => {}

@@ -14,15 +14,32 @@ const WASM: &str = "wasm";
 pub fn check_kind(inputs: &Inputs, target: &Target<'_>) -> anyhow::Result<BTreeSet<String>> {
     let recorded = target.recorded(PROCESS);
     let (is_linux, process) = match target.data_use {
-        DataUse::Linux { .. } => (true, BTreeSet::new()),
+        DataUse::Linux { .. } | DataUse::Workerd(_) => (true, BTreeSet::new()),
         DataUse::Wasm { trigger: Trigger::Command, .. } => (false, BTreeSet::from([WASM.to_owned()])),
         DataUse::Wasm { .. } => (false, recorded.clone()),
         DataUse::WasmImage | DataUse::Unknown { .. } => return Ok(recorded),
     };
     // Only projects are checked: with a file or an image, the user has chosen the kind.
-    if let Some(serving) = serving_program(target).filter(|_| inputs.is_project && !inputs.may_change_kind) {
-        let was_linux = serving == ProgramKind::Process && !recorded.contains(WASM);
+    if let Some((serving, program)) = target.serving().and_then(|version| Some((version, version.program?)))
+        && inputs.is_project
+        && !inputs.may_change_kind
+    {
+        let was_linux = program == ProgramKind::Process && !recorded.contains(WASM);
         let name = &target.name.name;
+        let (was_workerd, is_workerd) =
+            (serving.workerd.is_some(), matches!(target.data_use, DataUse::Workerd(_)));
+        ensure!(
+            was_workerd || !is_workerd,
+            "{name} does not run on workerd, and this version would, in a Linux container that keeps running: give \
+             --change-kind to deploy it, or set `engine = \"interpreter\"` in naru.toml; {}",
+            if was_linux { "it could not read the files of its volume" } else { "its data stays either way" }
+        );
+        ensure!(
+            is_workerd || !was_workerd,
+            "{name} runs on workerd, and this version would not{}: give --change-kind to deploy it, or set \
+             `engine = \"workerd\"` in naru.toml",
+            if is_linux { ", so it could not open its database, blobs or key-value store" } else { "" }
+        );
         ensure!(
             was_linux || !is_linux,
             "{name} runs as WebAssembly, and this version is a Linux container, which cannot open its database, blobs or \
@@ -35,11 +52,6 @@ pub fn check_kind(inputs: &Inputs, target: &Target<'_>) -> anyhow::Result<BTreeS
         );
     }
     Ok(process)
-}
-
-fn serving_program(target: &Target<'_>) -> Option<ProgramKind> {
-    let status = target.existing?.application.as_ref()?.status.as_ref()?;
-    status.record(status.version?)?.version.program
 }
 
 /// Refuses a server whose own `PORT`, as from a .env file, is not the port to which requests go.

@@ -6,6 +6,8 @@
 
 mod behavior; // Fits exposure and scaling to the program. Pure.
 mod bindings; // Refuses a Worker with a missing binding or secret. Pure.
+mod build_file; // The file of `naru build`.
+mod build_once; // Builds a project for such a file.
 mod default_url; // Keeps an application private if its wrangler or Compose file says so. Pure.
 mod defaults; // The migrations and the release command of a project that names none. Pure.
 mod dependencies; // Refuses a new application without its database or its variables. Pure.
@@ -28,6 +30,7 @@ mod target;
 #[cfg(test)]
 mod tests;
 mod unapplied; // SQL files that no setting applies.
+mod workerd; // Fits an application to workerd. Pure.
 mod workload; // The open values and the messages of a wasmCloud workload. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,8 +39,8 @@ use anyhow::{bail, ensure};
 use naru_application::{
     ApplicationSpec, HOST_VARIABLE,
     names::{
-        ALLOW_MISSING, ApplicationName, BOUND_STORES, DECLINED, ENVIRONMENT, FILE_KEYS, PROCESS, PROJECT,
-        RUNTIME_CONFIG_KEY, UNREAD_VARIABLES,
+        ALLOW_MISSING, ApplicationName, BOUND_STORES, DECLINED, DELETED_CLASSES, ENVIRONMENT, FILE_KEYS,
+        PROCESS, PROJECT, RUNTIME_CONFIG_KEY, SERVER_FILES, UNREAD_VARIABLES,
     },
     secret_scopes::{SECRET_SCOPES, SecretScopes},
 };
@@ -49,14 +52,16 @@ use crate::{
     flags::ProgramArgs,
     program::{DataUse, Trigger},
 };
+pub use build_file::{BuildFile, BuildFileError, EXTENSION as BUILD_EXTENSION};
 pub use inputs::Inputs;
 use merge::Merged;
 pub use merge::claim_variables;
+pub use project_files::check_database_variables;
 pub use records::check_variables_are_read;
 pub use runtime_config::{names_outside_stores, redis_labels};
 pub use secret_scopes::check_new_secrets;
 pub use source::Source;
-pub use target::{Existing, Target, recorded};
+pub use target::{Existing, Target};
 pub use workload::claim_secrets;
 
 /// The hexadecimal digits of the migrations' digest in the name of their ConfigMap.
@@ -83,7 +88,7 @@ pub struct Needs {
 
 impl Needs {
     /// The annotations in which a deployment leaves records for later commands.
-    pub const ANNOTATIONS: [&str; 9] = [
+    pub const ANNOTATIONS: [&str; 11] = [
         FILE_KEYS,
         ALLOW_MISSING,
         PROCESS,
@@ -92,6 +97,8 @@ impl Needs {
         BOUND_STORES,
         UNREAD_VARIABLES,
         DECLINED,
+        DELETED_CLASSES,
+        SERVER_FILES,
         SECRET_SCOPES,
     ];
 
@@ -123,6 +130,8 @@ impl Needs {
         let waivers = imports::check(&mut merged, inputs, target)?;
         schedules::fit(&mut merged, target)?;
         default_url::fit(&mut merged, inputs, target)?;
+        workerd::fit(&mut merged, inputs, target)?;
+        let deleted = workerd::deleted_classes(&merged.spec.version, inputs, target)?;
         behavior::fit(&mut merged, target)?;
         default_url::check_exposure(&merged, inputs, target)?;
         ensure!(
@@ -151,9 +160,21 @@ impl Needs {
         let Merged { spec, removed_secrets, file_keys, notes, .. } = merged;
         let stores = records::bound_stores(&spec.version, inputs, target)?;
         let (project, unread) = (records::project(inputs, target), records::unread_variables(inputs, target));
+        let files = records::server_files(inputs);
         let lists = Self::ANNOTATIONS
             .into_iter()
-            .zip([file_keys, waivers, process, environment, project, stores, unread, declined])
+            .zip([
+                file_keys,
+                waivers,
+                process,
+                environment,
+                project,
+                stores,
+                unread,
+                declined,
+                deleted,
+                files,
+            ])
             .filter(|(_, list)| !list.is_empty())
             .map(|(key, list)| (key, json!(list)));
         let scopes = (scopes != SecretScopes::default()).then(|| (SECRET_SCOPES, json!(scopes)));

@@ -56,7 +56,7 @@ impl NearbyProject {
             return Ok((project.file().is_some() || worker.is_some() || is_unpublished).then_some(nearby));
         }
         let file = ProjectFile::read(&dir, environment)?;
-        if file.is_none() && worker.is_none() {
+        if file.as_ref().map_or(worker.is_none(), |file| file.members.is_some()) {
             return Ok(None);
         }
         let name = match file.as_ref().and_then(|file| file.name.clone()) {

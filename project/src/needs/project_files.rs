@@ -2,17 +2,21 @@
 //!
 //! **Invariant:** no data depends on a guess. Source text only chooses between a volume and read-only files.
 
-use std::path::Path;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
-use anyhow::{bail, ensure};
+use anyhow::bail;
 use naru_application::{
-    ApplicationSpec,
+    Application, ApplicationSpec,
     claim::{patched_mounts, recorded_paths},
+    names::ALLOW_MISSING,
 };
 use serde_json::Value;
 
-use super::{Target, inputs::Inputs, merge::Merged, storage::named_paths};
-use crate::file_rules::APP_DIR;
+use super::{Target, imports, inputs::Inputs, merge::Merged, records, storage::named_paths};
+use crate::{advice::outside_databases::OutsideDatabase, file_rules::APP_DIR};
 
 impl Inputs {
     /// Whether the user has said that its files need not last.
@@ -40,7 +44,8 @@ pub fn check(
     has_default: bool,
     target: &Target<'_>,
 ) -> anyhow::Result<()> {
-    check_hidden_modules(merged, inputs, target)?;
+    check_outside_databases(merged, inputs, target)?;
+    check_hidden_files(merged, inputs, target)?;
     if inputs.declines_storage() || target.existing.is_none() {
         return Ok(());
     }
@@ -73,20 +78,81 @@ pub fn check(
 /// A clause that says why the project seems to keep data in files that must last.
 fn data_sign(merged: &Merged, inputs: &Inputs) -> Option<String> {
     let mut variables = merged.spec.version.env.iter().chain(&inputs.secrets).filter(|_| inputs.is_server);
-    let variable = variables.find(|(_, value)| value.starts_with("sqlite") && value.contains("://"));
+    let variable = variables.find(|(_, value)| {
+        value.starts_with("sqlite") && value.contains("://") && !value.contains(":memory:")
+    });
     let sign = variable.map(|(name, _)| format!("the variable {name} names an SQLite database"));
     sign.or_else(|| inputs.data_sign.clone()).filter(|_| !inputs.declines_storage())
 }
 
-/// Refuses a new directory of the volume that would hide code of a Python server, as one for `data.json` beside `store.py` does.
-fn check_hidden_modules(merged: &Merged, inputs: &Inputs, target: &Target<'_>) -> anyhow::Result<()> {
+/// Refuses a server whose database is in no directory that it can write.
+fn check_outside_databases(merged: &Merged, inputs: &Inputs, target: &Target<'_>) -> anyhow::Result<()> {
+    let (version, waivers) = (&merged.spec.version, imports::waivers(inputs, target.existing));
+    if !inputs.is_server {
+        return Ok(());
+    }
+    let is_set = |name: &String| {
+        version.env.contains_key(name)
+            || inputs.secrets.contains_key(name)
+            || target.named_secret_with(name).is_some()
+            || (target.has_secret(name) && !merged.removed_secrets.contains(name))
+    };
+    let variables = version.env.iter().chain(&inputs.secrets);
+    let in_variables: Vec<_> =
+        variables.filter_map(|(name, value)| OutsideDatabase::in_variable(name, value)).collect();
+    let in_code =
+        inputs.outside_databases.iter().filter(|database| !database.variable.as_ref().is_some_and(is_set));
+    check_are_kept(in_variables.iter().chain(in_code), &merged.spec, &waivers)
+}
+
+/// Refuses new variables or secrets of a deployed server that name a database which it could not write.
+pub fn check_database_variables(
+    application: &Application,
+    variables: &BTreeMap<String, String>,
+) -> anyhow::Result<()> {
+    if !records::is_server(application) {
+        return Ok(());
+    }
+    let databases: Vec<_> =
+        variables.iter().filter_map(|(name, value)| OutsideDatabase::in_variable(name, value)).collect();
+    check_are_kept(databases.iter(), &application.spec, &application.recorded(ALLOW_MISSING))
+}
+
+/// Refuses the first of `databases` that is in no volume, unless that is waived.
+fn check_are_kept<'a>(
+    mut databases: impl Iterator<Item = &'a OutsideDatabase>,
+    spec: &ApplicationSpec,
+    waivers: &BTreeSet<String>,
+) -> anyhow::Result<()> {
+    let mut mounts = patched_mounts(&spec.version);
+    mounts.extend(kept_paths(spec).iter().map(String::as_str));
+    if !waivers.contains(OutsideDatabase::WAIVER)
+        && let Some(database) =
+            databases.find(|database| !mounts.iter().any(|dir| database.path.starts_with(dir)))
+    {
+        bail!(
+            "{}; if the server does not open that file, deploy with {}",
+            database.describe(),
+            imports::flags(waivers.iter().map(String::as_str).chain([OutsideDatabase::WAIVER]))
+        );
+    }
+    Ok(())
+}
+
+/// Refuses a new directory of the volume that would hide files of Python as WebAssembly.
+fn check_hidden_files(merged: &Merged, inputs: &Inputs, target: &Target<'_>) -> anyhow::Result<()> {
     let current = target.current().map(kept_paths).unwrap_or_default();
-    for dir in kept_paths(&merged.spec).iter().filter(|dir| *dir != APP_DIR && !current.contains(dir)) {
-        for module in inputs.python_modules.iter().filter(|module| !module.ends_with("__init__.py")) {
-            ensure!(
-                !Path::new(APP_DIR).join(module).starts_with(dir),
-                "a volume at {dir} begins empty, and would hide {module}: give --storage-path {APP_DIR} instead, which has the \
-                 project's files; if the server does not need that module, list it in .naruignore"
+    for dir in
+        kept_paths(&merged.spec).iter().filter(|dir| target.existing.is_some() && !current.contains(dir))
+    {
+        if let Some(file) =
+            inputs.hidden_files.iter().find(|file| Path::new(APP_DIR).join(file).starts_with(dir))
+        {
+            bail!(
+                "as WebAssembly, a volume at {dir} begins empty, and would hide {}: put `kind = \"python-linux\"` into \
+                 naru.toml, where a volume gets the project's files; or list the files of that directory in .naruignore, \
+                 and bring those that you need with `naru volume import` after the deployment",
+                file.display()
             );
         }
     }
@@ -95,4 +161,28 @@ fn check_hidden_modules(merged: &Merged, inputs: &Inputs, target: &Target<'_>) -
 
 fn kept_paths(spec: &ApplicationSpec) -> &[String] {
     spec.storage.as_ref().map_or(&[], |storage| &storage.paths)
+}
+
+#[cfg(test)]
+mod tests {
+    use naru_application::names::SERVER_FILES;
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_later_variable_cannot_name_a_database_that_a_server_could_not_write() {
+        let check = |record: &[&str], waivers: &[&str], spec: Value| {
+            let mut web = Application::new("shop", "web", from_value(spec).unwrap());
+            let lists = [(SERVER_FILES, record), (ALLOW_MISSING, waivers)];
+            web.metadata.annotations =
+                Some(lists.map(|(key, list)| (key.into(), json!(list).to_string())).into());
+            check_database_variables(&web, &[("DB".into(), "../data/x.db?key=hunter2".into())].into())
+        };
+        let error = check(&["read-only"], &[], json!({})).unwrap_err().to_string();
+        assert!(error.contains("DB names the database /data/x.db") && !error.contains("hunter2"), "{error}");
+        check(&[], &[], json!({})).unwrap();
+        check(&["read-only"], &[OutsideDatabase::WAIVER], json!({})).unwrap();
+        check(&["read-only"], &[], json!({ "storage": { "paths": ["/data"] } })).unwrap();
+    }
 }

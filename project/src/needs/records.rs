@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use anyhow::ensure;
 use naru_application::{
     Application, Version,
-    names::{BOUND_STORES, PROJECT, UNREAD_VARIABLES},
+    names::{PROJECT, SERVER_FILES, UNREAD_VARIABLES},
 };
 use naru_model::Object as _;
 use naru_wasm_settings::store_of_label;
 
-use super::{Inputs, Target, target::recorded};
+use super::{Inputs, Target};
 use crate::program::{DataUse, Trigger};
 
 const ALL_VARIABLES: &str = "*";
@@ -20,7 +20,7 @@ pub fn check_variables_are_read<'a>(
     application: &Application,
     variables: impl IntoIterator<Item = &'a String>,
 ) -> anyhow::Result<()> {
-    let (name, unread) = (application.name(), recorded(application, UNREAD_VARIABLES));
+    let (name, unread) = (application.name(), application.recorded(UNREAD_VARIABLES));
     // After a rollback, the record is about another image.
     let is_unread =
         |variable: &str| unread.contains(&format!("{} {variable}", application.spec.version.image));
@@ -43,6 +43,15 @@ pub(super) fn unread_variables(inputs: &Inputs, target: &Target<'_>) -> BTreeSet
     names.chain(is_site.then_some(ALL_VARIABLES)).map(|name| format!("{} {name}", target.image)).collect()
 }
 
+pub(super) fn server_files(inputs: &Inputs) -> BTreeSet<String> {
+    inputs.is_server.then(|| "read-only".to_owned()).into_iter().collect()
+}
+
+/// Whether the last deployment was that of a server without a Dockerfile.
+pub(super) fn is_server(application: &Application) -> bool {
+    !application.recorded(SERVER_FILES).is_empty()
+}
+
 pub(super) fn project(inputs: &Inputs, target: &Target<'_>) -> BTreeSet<String> {
     match &inputs.project_name {
         Some(name) if *name == target.name.name => BTreeSet::new(),
@@ -60,7 +69,7 @@ pub(super) fn bound_stores(
     inputs: &Inputs,
     target: &Target<'_>,
 ) -> anyhow::Result<BTreeSet<String>> {
-    let before = target.recorded(BOUND_STORES);
+    let before = target.layout().bound_stores;
     let Some(existing) = target.existing.filter(|_| inputs.is_project) else { return Ok(before) };
     let (labels, named) = (&inputs.bindings.key_value_labels, &version.key_value_stores);
     let store = |label: &String| {

@@ -28,8 +28,11 @@ pub(super) fn ignored_paths(runtime_config: &str) -> Option<String> {
 
 /// Whether a runtime configuration, in TOML, names a bucket or a Redis server.
 pub fn names_outside_stores(runtime_config: &str) -> bool {
-    let config: toml::Table = toml::from_str(runtime_config).unwrap_or_default();
-    config.contains_key("blob_store") || !redis_labels(runtime_config).is_empty()
+    names_bucket(runtime_config) || !redis_labels(runtime_config).is_empty()
+}
+
+pub(super) fn names_bucket(runtime_config: &str) -> bool {
+    toml::from_str::<toml::Table>(runtime_config).is_ok_and(|config| config.contains_key("blob_store"))
 }
 
 /// The labels of the key-value stores that a runtime configuration puts into Redis.

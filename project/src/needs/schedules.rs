@@ -25,7 +25,7 @@ pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
                 ..Default::default()
             })
             .collect(),
-        DataUse::Linux { .. } => Vec::new(),
+        DataUse::Linux { .. } | DataUse::Workerd(_) => Vec::new(),
         // A program that cannot be read is taken to be like the previous one.
         DataUse::WasmImage | DataUse::Unknown { .. } => {
             let current = target.current().into_iter().flat_map(|current| &current.schedules);

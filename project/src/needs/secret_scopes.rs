@@ -38,7 +38,7 @@ pub(super) fn derive(merged: &Merged, inputs: &Inputs, target: &Target<'_>) -> a
     let earlier = application.map(SecretScopes::of).unwrap_or_default();
     let mut scopes = match target.data_use {
         DataUse::Wasm { secret_scopes, .. } => secret_scopes.clone(),
-        DataUse::Linux { .. } => SecretScopes::default(),
+        DataUse::Linux { .. } | DataUse::Workerd(_) => SecretScopes::default(),
         DataUse::WasmImage | DataUse::Unknown { .. } => return Ok(earlier),
     };
     for (key, components) in earlier.restricted {

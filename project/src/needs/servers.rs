@@ -28,7 +28,7 @@ pub(super) fn check(merged: &Merged, inputs: &Inputs, target: &Target<'_>) -> an
             "the secret {name} names localhost, which in a cluster is the pod of {application}: give the server's host"
         );
     }
-    if let Some(protocol) = inputs.local_servers.confined_protocol {
+    if let Some(protocol) = &inputs.local_servers.confined_protocol {
         bail!(
             "{application} may use {protocol} only on localhost, which in a cluster is its own pod: put the server's host \
              into the manifest's `allowed_outbound_hosts`, and into the address that the component connects to; or remove \

@@ -1,11 +1,11 @@
-//! The argument of `naru dev`, `naru run` and `naru deploy`: a project, a file or an image.
+//! The argument of `naru dev`, `naru run` and `naru deploy`: a project, a build file, a program's file or an image.
 
 use std::path::{Path, PathBuf};
 
 use futures::future::LocalBoxFuture;
 use naru_model::image_name::ImageName;
 
-use super::nearby_project::NearbyProject;
+use super::{BuildFile, nearby_project::NearbyProject};
 use crate::{
     build::{Artifact, BuildOptions, Builder},
     detect::hints::{self, NoRecipe},
@@ -25,6 +25,7 @@ const COMPOSE_REMEDY: &str =
 pub struct Source {
     text: String,
     plan: Option<Plan>,
+    pub(super) build_file: Option<BuildFile>,
     pub(super) environment: Option<String>,
     /// For an image, a file or a directory of assets: the project whose application it is deployed as.
     pub(super) own_project: Option<NearbyProject>,
@@ -48,6 +49,7 @@ impl Source {
                 Ok(NoRecipe { tree, reason }) => hints::explain(&tree, reason),
                 Err(error) => error,
             })?;
+        let build_file = BuildFile::is_meant(path).then(|| BuildFile::read(path)).transpose()?;
         if plan.is_none() && path.is_dir() {
             // Loading it says what the directory lacks.
             let checked = refuse_compose_file(path).and_then(|()| Program::load(text));
@@ -55,14 +57,27 @@ impl Source {
         } else if plan.is_none() {
             refuse_compose_file(path)?;
         }
-        Ok(Self {
+        Ok(Self::new(text, plan, build_file, environment))
+    }
+
+    pub(crate) fn of_build_file(text: &str, build: BuildFile, environment: Option<&str>) -> Self {
+        Self::new(text, None, Some(build), environment)
+    }
+
+    fn new(text: &str, plan: Option<Plan>, build_file: Option<BuildFile>, environment: Option<&str>) -> Self {
+        Self {
             text: text.into(),
             plan,
+            build_file,
             environment: environment.map(String::from),
             own_project: None,
             private_project: None,
             builder: Builder::default(),
-        })
+        }
+    }
+
+    pub(crate) fn build_file(&self) -> Option<&BuildFile> {
+        self.build_file.as_ref()
     }
 
     /// Gives an image or a file the settings of the project beside it or in `current_dir`, if it is deployed as that
@@ -71,6 +86,9 @@ impl Source {
     /// # Errors
     /// Also if there is no `name`, and the default could be another application's.
     pub fn with_nearby_project(self, current_dir: &Path, name: Option<&str>) -> anyhow::Result<Self> {
+        if self.build_file.is_some() {
+            return Ok(self);
+        }
         if let Some(project) = &self.plan {
             if name.is_none() {
                 project.check_name()?;
@@ -127,6 +145,9 @@ impl Source {
         if let Some(plan) = &self.plan {
             return Box::pin(self.builder.build(plan, options));
         }
+        if let Some(build) = &self.build_file {
+            return Box::pin(std::future::ready(Ok(Artifact::of_program(build.program.clone()))));
+        }
         let text = self.text.clone();
         Box::pin(async {
             tokio::task::spawn_blocking(move || Program::load(&text).map(Artifact::of_program)).await?
@@ -135,7 +156,21 @@ impl Source {
 
     /// The application's default name.
     pub fn name(&self, program: &Program) -> String {
-        self.plan.as_ref().map_or_else(|| program.name(), Plan::name)
+        self.project_name().unwrap_or_else(|| program.name())
+    }
+
+    /// The name of a project, also of one in a build file.
+    pub fn project_name(&self) -> Option<String> {
+        self.plan.as_ref().map(Plan::name).or_else(|| Some(self.build_file.as_ref()?.name.clone()))
+    }
+
+    /// The commit of the program: that of the project's files, or that of the earlier build whose result is deployed.
+    pub async fn commit(&self, reuses_result: bool) -> Option<String> {
+        match &self.plan {
+            Some(plan) if reuses_result => plan.built_commit().await,
+            Some(plan) => plan.commit().await,
+            None => self.build_file.as_ref()?.commit.clone(),
+        }
     }
 
     /// The files whose change needs a new build, including those that `flags` name.

@@ -101,6 +101,7 @@ pub fn fit(
 /// Whether the program is known to have databases or blobs.
 pub fn uses_data_store(data_use: &DataUse) -> bool {
     matches!(data_use, DataUse::Wasm { sqlite, blobs, .. } if *sqlite || *blobs)
+        || matches!(data_use, DataUse::Workerd(_))
 }
 
 pub fn named_paths(merged: &Merged) -> impl Iterator<Item = &str> {
@@ -199,7 +200,9 @@ fn check_image_is_read(target: &Target<'_>) -> anyhow::Result<()> {
         DataUse::Unknown { reason } => reason,
         // An uploaded image never changes, and was read when it was uploaded.
         DataUse::WasmImage if !is_known_image(target) => "an uploaded image cannot be downloaded",
-        DataUse::Wasm { .. } | DataUse::WasmImage | DataUse::Linux { .. } => return Ok(()),
+        DataUse::Wasm { .. } | DataUse::WasmImage | DataUse::Linux { .. } | DataUse::Workerd(_) => {
+            return Ok(());
+        }
     };
     bail!(
         "cannot read the image of {} ({reason}), so its files might not be kept: check its name and your login, and try \

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use naru_application::{Application, ApplicationSpec, names::ApplicationName};
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim};
+use naru_application::{Application, ApplicationSpec, DataLayout, Version, names::ApplicationName};
 
 use crate::program::DataUse;
 
@@ -22,6 +22,8 @@ pub struct Existing {
     pub application: Option<Application>,
     /// It may be left over from a deleted application.
     pub claim: Option<PersistentVolumeClaim>,
+    /// What a deleted application of this name has recorded about its data.
+    pub data_record: Option<ConfigMap>,
     pub secret_names: BTreeSet<String>,
     /// The keys of the Secrets in `spec.secrets`, each with the name of its Secret.
     pub named_secret_keys: BTreeMap<String, String>,
@@ -30,12 +32,36 @@ pub struct Existing {
 }
 
 impl Existing {
+    pub fn layout(&self) -> DataLayout {
+        DataLayout::new(self.application.as_ref(), self.data_record.as_ref())
+    }
+
     pub(super) fn recorded(&self, annotation: &str) -> BTreeSet<String> {
-        self.application.as_ref().map(|application| recorded(application, annotation)).unwrap_or_default()
+        self.application.as_ref().map(|application| application.recorded(annotation)).unwrap_or_default()
     }
 }
 
 impl Target<'_> {
+    /// The last version that became ready.
+    pub(super) fn serving(&self) -> Option<&Version> {
+        self.existing?.application.as_ref()?.serving()
+    }
+
+    pub(super) fn layout(&self) -> DataLayout {
+        self.existing.map(Existing::layout).unwrap_or_default()
+    }
+
+    /// Ends a refusal that concerns the [layout](Self::layout), if that is a deleted application's.
+    pub(super) fn other_remedy(&self) -> String {
+        if self.serving().is_some() || self.existing.is_none_or(|existing| existing.data_record.is_none()) {
+            return String::new();
+        }
+        format!(
+            "; or delete the data of the earlier application with `naru delete {} --data`",
+            self.name.arguments()
+        )
+    }
+
     pub(super) fn current(&self) -> Option<&ApplicationSpec> {
         self.existing?.application.as_ref().map(|application| &application.spec)
     }
@@ -52,10 +78,4 @@ impl Target<'_> {
     pub(super) fn has_secret(&self, name: &str) -> bool {
         self.existing.is_some_and(|existing| existing.secret_names.contains(name))
     }
-}
-
-/// The list that the last deployment has left in one of its annotations.
-pub fn recorded(application: &Application, annotation: &str) -> BTreeSet<String> {
-    let text = application.metadata.annotations.as_ref().and_then(|all| all.get(annotation));
-    text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
 }

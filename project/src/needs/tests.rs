@@ -2,7 +2,7 @@ use std::fs;
 
 use clap::Parser;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use naru_application::Application;
+use naru_application::{Application, workerd::Workerd};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -10,7 +10,7 @@ use super::*;
 use crate::{
     build::BuildOptions,
     flags::DeploymentArgs,
-    program::{Missing, Program, Trigger},
+    program::{Missing, Program, Trigger, WorkerdUse},
 };
 
 #[derive(Parser)]
@@ -138,8 +138,8 @@ fn a_worker_is_refused_until_each_binding_is_there_or_waived() {
     for (wrangler, refusal, flags) in [
         ("ai.binding = 'AI'", "the binding AI of `ai`", "--allow-missing AI"),
         (
-            "durable_objects.bindings = [{ name = 'A' }]\ninvented = [{ binding = 'B' }]",
-            "the binding A of `durable_objects`, the binding B of `invented` (a feature that uses a Durable Object",
+            "durable_objects.bindings = [{ name = 'A', class_name = 'Room', script_name = 'game' }]\ninvented = [{ binding = 'B' }]",
+            "the binding A of `durable_objects`, the binding B of `invented` (a Durable Object cannot",
             "--allow-missing A --allow-missing B",
         ),
         (
@@ -161,6 +161,38 @@ fn a_worker_is_refused_until_each_binding_is_there_or_waived() {
     let mut web = service();
     web.write("wrangler.toml", "main = 'a.js'\nenv.production.r2_buckets = [{ binding = 'FILES' }]");
     web.check_refused(None, "", "--environment production");
+}
+
+#[test]
+fn no_deployment_hides_durable_objects_or_gives_them_to_another_class() {
+    let mut web = service();
+    let mut deploy = |migrations: &str, classes: &[&str]| {
+        let classes = classes.iter().map(|class| class.split_once('=').unwrap_or((class, class)));
+        let classes = classes.map(|(key, name)| (key.into(), name.into())).collect();
+        web.data_use = DataUse::Workerd(WorkerdUse::with(Workerd { classes, ..Workerd::default() }));
+        web.write("wrangler.toml", &format!("main = 'a.js'\nmigrations = [{migrations}]"));
+        web.deploy(None, "")?;
+        let application = web.existing.application.as_mut().unwrap();
+        let record = json!({ "number": 1, "state": "Good", "version": application.spec.version });
+        application.status = serde_json::from_value(json!({ "version": 1, "history": [record] })).unwrap();
+        Ok::<_, String>(())
+    };
+    deploy("{ new_classes = ['A'] }", &["A"]).unwrap();
+    let refusal = deploy("{ new_classes = ['B'] }", &["B"]).unwrap_err();
+    assert!(refusal.contains("created as the class A"), "{refusal}");
+    deploy("{ renamed_classes = [{ from = 'A', to = 'B' }] }", &["A=B", "C"]).unwrap();
+    let refusal = deploy("{ new_classes = ['A', 'B', 'C'] }", &["A", "B", "C"]).unwrap_err();
+    assert!(refusal.contains("created as the class A"), "{refusal}");
+    deploy("{ deleted_classes = ['A', 'C'] }", &[]).unwrap();
+    deploy("", &[]).unwrap();
+    let refusal = deploy("{ new_classes = ['A'] }", &["A"]).unwrap_err();
+    assert!(refusal.contains("has deleted the class A"), "{refusal}");
+    deploy("{ deleted_classes = ['A'] }, { new_classes = ['A'] }", &["A~1=A"]).unwrap();
+    web.write(
+        "stores.toml",
+        "[blob_store]\ntype = 's3'\nbucket = 'b'\nregion = 'r'\naccess_key = 'a'\nsecret_key = 's'",
+    );
+    web.check_refused(None, "--runtime-config @/stores.toml", "only the cluster's blobs");
 }
 
 #[test]
@@ -271,6 +303,7 @@ fn each_key_reaches_the_spec_and_leaves_it_with_the_file() {
         schedules = [{ name = 'nightly', cron = '0 3 * * *', time-zone = 'Europe/Berlin' }]
         env = { A = 1, 'b.c' = 'x' }
         stores.cache = 'shared'
+        send-to = ['orders.mail']
         limits = { memory = '64Mi', cpu = 2, request-timeout = '30s' }
         scaling = { replicas = 3, idle-timeout = '10s', scale-to-zero = true }
         pod-template-patch.spec.nodeSelector.disk = 'fast'";
@@ -278,7 +311,7 @@ fn each_key_reaches_the_spec_and_leaves_it_with_the_file() {
         "expose": "Public", "hosts": ["shop.example.com"], "tls": { "secretName": "own" }, "port": 80, "args": ["-v"],
         "healthPath": "/healthz", "env": { "A": "1", "b.c": "x" }, "keyValueStores": { "cache": "shared" },
         "limits": { "memory": "64Mi", "cpu": "2", "requestTimeout": "30s" },
-        "queues": [{ "name": "mail", "maxAttempts": 3 }],
+        "queues": [{ "name": "mail", "maxAttempts": 3 }], "sendTo": { "orders.mail": "orders.mail" },
         "schedules": [{ "name": "nightly", "cron": "0 3 * * *", "timeZone": "Europe/Berlin" }],
         "replicas": 3, "idleTimeout": "10s", "scaleToZero": true,
         "podTemplatePatch": { "spec": { "nodeSelector": { "disk": "fast" } } },
@@ -472,6 +505,7 @@ fn a_setting_without_effect_is_refused_by_its_origin() {
     service().check_refused(Some("storage.paths = ['/a']"), "--no-storage", "`storage.paths` in naru.toml");
     linux(&[]).check_refused(Some("queues = [{ name = 'a' }]"), "--expose tcp", "call an HTTP handler");
     linux(&[]).check_refused(None, "--request-timeout 1s", "Linux image: leave out --request-timeout");
+    linux(&[]).check_refused(Some("send-to = ['a.b']"), "", "leave out `send-to` in naru.toml");
     linux(&[]).check_refused(Some("stores.a = 'b'"), "", "leave out `stores.a` in naru.toml");
     linux(&[]).check_refused(Some("migrations = 'sql'"), "", "leave out `migrations` in naru.toml");
     linux(&[]).check_refused(None, "--scale-to-zero=false --idle-timeout 5s", "cannot idle in place");
@@ -684,7 +718,8 @@ async fn a_directory_of_assets_has_the_rules_of_other_hosts_around_it() {
     web.write("vercel.json", r#"{"redirects": [{"source": "/pay.csv", "destination": "/"}]}"#);
     web.write("netlify.toml", "headers = [{ values.Basic-Auth = 'kim:word' }]");
     let source = Source::open(web.dir.path().join("dist").to_str().unwrap()).unwrap();
-    let options = BuildOptions { reuses_result: true, flags: &ProgramArgs::default(), linux: None };
+    let options =
+        BuildOptions { mode: crate::BuildMode::LastResult, flags: &ProgramArgs::default(), linux: None };
     let program = source.build(options).await.unwrap().program;
     assert_eq!(program.access_keys.keys().collect::<Vec<_>>(), ["../netlify.toml:headers.values.Basic-Auth"]);
 }
@@ -850,6 +885,8 @@ fn a_new_server_that_seems_to_keep_data_gets_a_volume_for_its_files() {
     for (files, flags, expected) in [
         (&[EXPRESS, NODE_SQLITE][..], "", &kept),
         (&[EXPRESS], "--secret DB=sqlite:///a", &kept),
+        (&[EXPRESS, NODE_SQLITE, ("a.js", "new Database(':memory:')")], "", &none),
+        (&[EXPRESS, NODE_SQLITE, ("a.js", "new Database(':memory:'); new Database(file)")], "", &kept),
         (&[EXPRESS, ("db.js", "fs.writeFileSync('./db.json', text)")], "", &kept),
         (&[FASTAPI, ("store.py", "open(base / 'notes.json', 'w')")], "", &kept),
         (&[EXPRESS, NODE_SQLITE], "--storage-path /app/uploads", &kept),
@@ -886,11 +923,25 @@ fn python_as_webassembly_is_refused_if_it_seems_to_keep_data_in_a_file() {
 }
 
 #[test]
-fn no_volume_hides_a_module_of_a_python_server() {
-    let mut web = server(&[FASTAPI, ("sql/store.py", "")]);
-    web.check_refused(None, "--storage-path /app/sql", "would hide sql/store.py: give --storage-path /app ");
+fn no_volume_hides_a_file_of_python_as_webassembly() {
+    let mut web = service();
+    web.write("app.py", "from flask import Flask\napp = Flask(__name__)");
+    web.write("data/cities.json", "[]");
     web.deploy(None, "--storage-path /app/uploads").unwrap();
-    web.deploy(None, "--storage-path /app").unwrap();
+    web.check_refused(None, "--storage-path /app/data", "would hide data/cities.json");
+    web.write(".naruignore", "data");
+    web.deploy(None, "--storage-path /app/data").unwrap();
+}
+
+#[test]
+fn a_database_outside_the_project_is_refused_with_steps_that_settle_it() {
+    let code = ("db.js", "new Database(process.env.DB || '../data/x.db')");
+    server(&[EXPRESS, code]).check_refused(None, "", "db.js names the database /data/x.db");
+    for flags in ["--storage-path /data", "--env DB=x.db", "--allow-missing outside-database"] {
+        server(&[EXPRESS, code]).deploy(None, flags).unwrap();
+    }
+    let mut web = server(&[FASTAPI]);
+    web.check_refused(None, "--secret URL=sqlite:///../x.db", "the variable URL names the database /x.db");
 }
 
 #[test]
@@ -1005,6 +1056,37 @@ fn a_new_server_needs_another_database_than_that_on_localhost() {
         with(code).deploy(None, flags).unwrap();
     }
     with("console.log('http://localhost:3000')").deploy(None, "").unwrap();
+}
+
+#[test]
+fn a_new_worker_needs_a_binding_for_the_store_that_it_writes_to() {
+    let worker = |keys: &str| {
+        let web = service();
+        web.write("wrangler.toml", &format!("main = 'index.js'\n{keys}"));
+        web.write("package.json", "{}");
+        web.write("index.js", "addEventListener('fetch', () => LINKS.put('a', 'b'))");
+        web
+    };
+    worker("").check_refused(None, "", r#""kv_namespaces": [{ "binding": "LINKS" }]"#);
+    worker("").deploy(None, "--allow-missing LINKS").unwrap();
+    worker("build.command = 'true'").deploy(None, "").unwrap();
+    worker("kv_namespaces = [{ binding = 'LINKS' }]").deploy(None, "").unwrap();
+}
+
+#[test]
+fn a_new_worker_does_not_send_its_visitors_to_a_route_that_it_lacks() {
+    let worker = || {
+        let web = service();
+        let keys =
+            "routes = [{ pattern = 'a.example', custom_domain = true }]\nvars.URL = 'https://a.example/'";
+        web.write("wrangler.toml", &format!("main = 'index.js'\n{keys}\nvars.HELP = 'https://b.example'"));
+        web.write("index.js", "export default { fetch }");
+        web
+    };
+    worker().check_refused(None, "", "the variable URL leads to a.example");
+    for flags in ["--host a.example", "--env URL=http://web.localhost", "--allow-missing URL"] {
+        worker().deploy(None, flags).unwrap();
+    }
 }
 
 #[test]

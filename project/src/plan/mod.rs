@@ -80,7 +80,7 @@ impl Plan {
             let plan = Self::detect_for(&dir.join(&nested), environment)?;
             return Ok(plan.map(|plan| Self { nested_dir: Some(nested), ..plan }));
         }
-        let (tree, file) = (Tree::new(dir), ProjectFile::read(dir, environment)?);
+        let (tree, file) = (Tree::new(dir), ProjectFile::read_single(dir, environment)?);
         let is_spin = is_manifest && !DIRECTORY_MANIFESTS.iter().any(|name| path.ends_with(name));
         if !is_spin {
             tree.check_names(&manifest::FILE_NAMES)?;
@@ -189,6 +189,12 @@ impl Plan {
         Some(&server.reason)
     }
 
+    /// Why it runs on workerd: a clause that can follow "because".
+    pub fn workerd_reason(&self) -> Option<&str> {
+        let Recipe::JavaScript(javascript) = self.recipe() else { return None };
+        Some(&javascript.workerd_reason.as_ref()?.value)
+    }
+
     /// The text of its manifest, if that is Spin's.
     pub fn spin_manifest_text(&self) -> Option<String> {
         let Recipe::Spin(spin) = self.recipe() else { return None };
@@ -200,7 +206,7 @@ impl Plan {
     }
 
     /// Fails if [`Plan::name`] must not choose an application. A session may use it, since that keeps no data.
-    pub(crate) fn check_name(&self) -> Result<(), ShortenedName> {
+    pub fn check_name(&self) -> Result<(), ShortenedName> {
         self.shortened_name.clone().map_or(Ok(()), Err)
     }
 
@@ -382,7 +388,7 @@ fn find_name(
 ) -> anyhow::Result<Option<(String, Option<ShortenedName>)>> {
     let Ok(dir) = dir.canonicalize() else { return Ok(None) };
     let dir = detect::project_dir(&dir);
-    let (tree, file) = (Tree::new(&dir), ProjectFile::read(&dir, environment)?);
+    let (tree, file) = (Tree::new(&dir), ProjectFile::read_single(&dir, environment)?);
     let section = wrangler_section(&dir, file.as_ref(), environment, false)?;
     if let Some(name) = file.as_ref().and_then(|file| file.name.clone()) {
         return Ok(Some((name, None)));

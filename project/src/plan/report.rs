@@ -130,7 +130,7 @@ impl Plan {
         settings
     }
 
-    /// The values of `name`, `kind`, `entry` and `start`.
+    /// The values of `name`, `kind`, `entry`, `engine` and `start`.
     fn decisions(&self) -> Vec<Setting> {
         // Whether an environment sets one of `keys`, by which it may get another recipe.
         let has_section_with = |keys: &[&str]| {
@@ -171,6 +171,12 @@ impl Plan {
         settings.extend(
             self.recipe().entry().map(|entry| setting("entry", entry, is_fixed && !has_wrangler_file)),
         );
+        if let Recipe::JavaScript(javascript) = self.recipe()
+            && (javascript.entry.is_some() || javascript.wrangler.is_incomplete)
+        {
+            // Saved, it would keep the wrangler file and the bundle from choosing.
+            settings.push(setting("engine", javascript.engine(), false));
+        }
         settings.extend(self.recipe().start().map(|start| setting("start", start, is_fixed)));
         settings
     }

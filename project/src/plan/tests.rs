@@ -230,6 +230,15 @@ fn a_shortened_name_is_not_saved() {
 }
 
 #[test]
+fn a_lone_listener_is_a_worker_and_a_procfile_marks_a_server() {
+    let kind = |files: &[(&str, &str)]| Fixture::new(files).plan(None).recipe().kind().to_string();
+    assert_eq!(kind(&[("index.js", "addEventListener('fetch', handle)")]), "javascript");
+    let package = ("package.json", r#"{"scripts": {"build": "node build", "start": "node index"}}"#);
+    assert_ne!(kind(&[package, ("public/index.html", "")]), "node");
+    assert_eq!(kind(&[package, ("public/index.html", ""), ("Procfile", "web: node index.js")]), "node");
+}
+
+#[test]
 fn each_decision_has_a_key() {
     let dockerfile = ("Dockerfile", "");
     for (files, file, expected) in [

@@ -100,3 +100,16 @@ impl Extent {
         }
     }
 }
+
+/// Blocks, and leaves the rest of the range.
+impl Read for Extent {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = buffer.len().min(usize::try_from(self.size).unwrap_or(usize::MAX));
+        match &self.medium {
+            Medium::Memory(bytes) => buffer[..count].copy_from_slice(&bytes[self.offset as usize..][..count]),
+            Medium::File(file) => file.read_exact_at(&mut buffer[..count], self.offset)?,
+        }
+        *self = self.part(count as u64, self.size);
+        Ok(count)
+    }
+}

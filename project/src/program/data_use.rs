@@ -5,7 +5,8 @@ use std::{
     path::Path,
 };
 
-use naru_application::secret_scopes::SecretScopes;
+use naru_application::{secret_scopes::SecretScopes, workerd::Workerd};
+use naru_model::image_name;
 use naru_oci_fallback::{Image, ImageFiles, ImageKind, WasmLayout};
 use naru_wasi_shim::{Inspection, ModuleKind, is_blobstore, is_messaging, is_sqlite};
 use naru_wasm_spin::{CronTrigger, LockedApplication};
@@ -34,12 +35,39 @@ pub enum DataUse {
     WasmImage,
     /// A Linux image, with the absolute paths of its `VOLUME`s, and its exposed TCP ports, the lowest first.
     Linux { volumes: Vec<String>, ports: Vec<u16> },
+    /// A Worker on workerd, whose sidecar has all stores.
+    Workerd(WorkerdUse),
     /// An image that this process cannot read.
     Unknown { reason: String },
 }
 
+/// The settings of a Worker on workerd, before its namespace is known.
+#[derive(Debug, Clone)]
+pub struct WorkerdUse {
+    /// It lacks the sidecar's image.
+    pub(super) settings: Workerd,
+    pub(super) sidecar_name: String,
+    pub(super) sidecar_digest: String,
+}
+
+impl WorkerdUse {
+    #[cfg(test)]
+    pub(crate) fn with(settings: Workerd) -> Self {
+        Self {
+            settings,
+            sidecar_name: "sidecar".into(),
+            sidecar_digest: format!("sha256:{}", "0".repeat(64)),
+        }
+    }
+
+    pub(crate) fn settings_in(&self, namespace: &str) -> Workerd {
+        let sidecar_image = image_name::namespaced(namespace, &self.sidecar_name, &self.sidecar_digest);
+        Workerd { sidecar_image, ..self.settings.clone() }
+    }
+}
+
 /// The kind of event that starts a WebAssembly program.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Trigger {
     Http,
     /// The messages of a subscription. A Spin application may also serve HTTP.

@@ -79,7 +79,7 @@ impl Program {
         Ok(Self { missing, ..Self::uninspected(name.to_owned(), Content::Linux(Arc::new(archive))) })
     }
 
-    fn uninspected(name: String, content: Content) -> Self {
+    pub(super) fn uninspected(name: String, content: Content) -> Self {
         Self {
             name,
             content,

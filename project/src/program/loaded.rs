@@ -3,13 +3,13 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use naru_application::secret_scopes::SecretScopes;
+use naru_application::{secret_scopes::SecretScopes, workerd::Workerd};
 use naru_model::image_name;
 use naru_wasm_spin::CronTrigger;
 
 use super::{
     archive::SplitArchive,
-    data_use::{DataUse, Trigger},
+    data_use::{DataUse, Trigger, WorkerdUse},
     missing::Missing,
 };
 
@@ -36,11 +36,26 @@ pub struct Program {
 #[derive(Clone)]
 pub enum Content {
     /// A WebAssembly file, or an archive with the image `digest`.
-    Local { digest: String, bytes: Bytes, is_archive: bool, is_spin: bool },
+    Local {
+        digest: String,
+        bytes: Bytes,
+        is_archive: bool,
+        is_spin: bool,
+    },
     /// A Linux image that was built.
     Linux(Arc<SplitArchive>),
+    Workerd(Arc<WorkerdImages>),
     /// The name of an image in the cluster or in a registry.
     Image(String),
+}
+
+/// The images of a Worker on workerd.
+pub struct WorkerdImages {
+    /// The Linux image.
+    pub archive: SplitArchive,
+    pub sidecar: Program,
+    /// It lacks the sidecar's image, whose name depends on the namespace.
+    pub(super) settings: Workerd,
 }
 
 impl Program {
@@ -57,6 +72,11 @@ impl Program {
                 DataUse::of_linux_image(&archive.image.volumes, &archive.image.exposed_ports)
                     .with_published_ports(&self.published_ports)
             }
+            Content::Workerd(images) => DataUse::Workerd(WorkerdUse {
+                settings: images.settings.clone(),
+                sidecar_name: images.sidecar.name(),
+                sidecar_digest: images.sidecar.digest().unwrap_or_default().into(),
+            }),
             Content::Local { is_spin, .. } => DataUse::Wasm {
                 sqlite: self.uses_sqlite,
                 blobs: self.uses_blobs,
@@ -84,9 +104,18 @@ impl Program {
     /// The value for a container's `image` in this namespace. For files, it changes whenever their content does.
     pub fn reference(&self, namespace: &str) -> String {
         match &self.content {
-            Content::Local { digest, .. } => image_name::namespaced(namespace, &self.name, digest),
-            Content::Linux(archive) => image_name::namespaced(namespace, &self.name, &archive.image.digest),
             Content::Image(name) => name.clone(),
+            _ => image_name::namespaced(namespace, &self.name, self.digest().unwrap_or_default()),
+        }
+    }
+
+    /// `None` for the name of an image.
+    fn digest(&self) -> Option<&str> {
+        match &self.content {
+            Content::Local { digest, .. } => Some(digest),
+            Content::Linux(archive) => Some(&archive.image.digest),
+            Content::Workerd(images) => Some(&images.archive.image.digest),
+            Content::Image(_) => None,
         }
     }
 

@@ -15,7 +15,7 @@ const LLM: [&str; 5] =
 const OLD_SOCKETS_VERSION: &str = "@0.2.0-rc-2023-";
 
 /// The missing imports of one component or core module, after composition.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Missing {
     /// The subject of messages, such as `web.wasm` or `the component web`.
     pub importer: String,

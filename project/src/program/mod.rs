@@ -24,17 +24,24 @@ mod site_base; // The path at which a site expects to be served.
 mod spin; // Packs the directory of a Spin application.
 mod spin_exclusions;
 mod spin_public;
+mod stored; // The form for a build file.
 #[cfg(test)]
 mod tests;
+mod workerd; // Packs the two images of a Worker on workerd.
 mod workload; // Packs a wasmCloud workload.
 
 pub use archive::{Extent, SplitArchive};
+#[cfg(test)]
+pub(crate) use data_use::WorkerdUse;
 pub use data_use::{DataUse, Trigger};
 pub use file::read_file;
 pub use loaded::{Content, Program};
 pub use missing::{Missing, short_name};
+pub use pack::BUILD_LABEL;
 pub use packed_assets::PackedAssets;
 pub use packed_image::{PackedImage, PrivateFile};
-pub use parts::{FileLayer, ImageParts};
+pub use parts::{FileLayer, ImageParts, WorkerdParts};
 pub use server::{LayerEntries, LayerEntry, ServerParts};
+pub use stored::StoredProgram;
+pub use workerd::LocalWorkerd;
 pub use workload::{ComponentSource, Start, WorkloadComponent, exports_message_handler};

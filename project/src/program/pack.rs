@@ -1,6 +1,9 @@
 //! Packs [`ImageParts`] as an OCI archive: <https://github.com/opencontainers/image-spec/blob/v1.1.1/image-layout.md>.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 use anyhow::{bail, ensure};
 use naru_oci_fallback::{ASSETS_LABEL, content_digest};
@@ -16,7 +19,7 @@ use super::{
     loaded::{Content, Program},
     missing::Missing,
     packed_image::WITHHELD_FILES_KEY,
-    parts::ImageParts,
+    parts::{FileLayer, ImageParts},
 };
 use crate::{assets::Fallback, file_rules::WithheldFiles};
 
@@ -25,6 +28,8 @@ pub(super) const ASSETS_DIR: &str = "/srv/assets";
 /// The manifest's annotation with [`WithheldFiles`]. It is no label, since nodes refuse a label that they do not know.
 pub(super) const WITHHELD_ANNOTATION: &str = "dev.naru.assets.withheld";
 pub(super) const HANDLER_FIRST_LABEL: &str = "dev.naru.assets.handler-first";
+/// Marks an image that only carries a file of `naru build`.
+pub const BUILD_LABEL: &str = "dev.naru.build";
 const INDEX_TYPE: &str = "application/vnd.oci.image.index.v1+json";
 const MANIFEST_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
 const CONFIG_TYPE: &str = "application/vnd.oci.image.config.v1+json";
@@ -34,6 +39,12 @@ const LAYER_TYPE: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
 static LAST_LAYERS: Mutex<Vec<Layer>> = Mutex::new(Vec::new());
 
 impl Program {
+    /// An image for a registry, with the build file in `dir`. Blocks.
+    pub fn of_build_dir(dir: &Path) -> anyhow::Result<Self> {
+        let layers = vec![FileLayer { source: dir.into(), target: "/".into() }];
+        Self::of_parts(&ImageParts { layers, is_build: true, ..ImageParts::default() }, "build", &[])
+    }
+
     /// Packs an image, whose digest depends only on the content. The assets leave out the files and directories `private`.
     /// Blocks.
     pub(crate) fn of_parts(parts: &ImageParts, name: &str, private: &[PathBuf]) -> anyhow::Result<Self> {
@@ -72,7 +83,10 @@ impl Program {
 /// Fails if a setting of the assets could have no effect.
 fn check_assets(parts: &ImageParts, name: &str, trigger: Trigger) -> anyhow::Result<()> {
     let Some(assets) = &parts.assets else {
-        ensure!(parts.module.is_some(), "{name} has neither a program nor assets: name them in naru.toml");
+        ensure!(
+            parts.module.is_some() || parts.is_build,
+            "{name} has neither a program nor assets: name them in naru.toml"
+        );
         return Ok(());
     };
     ensure!(
@@ -193,6 +207,8 @@ fn config(parts: &ImageParts, diff_ids: &[String], base: Option<&str>) -> Value 
     if parts.is_interpreted {
         labels.extend([("dev.naru.initialize", "true"), ("dev.naru.reuse-instances", "true")]);
     }
+    labels.extend(parts.is_build.then_some((BUILD_LABEL, "true")));
+    labels.extend(parts.is_sidecar.then_some(("dev.naru.sidecar", "true")));
     labels.extend(parts.needs_exclusive_instances.then_some(("dev.naru.share-instances", "false")));
     labels.extend(
         parts.needs_exclusive_requests.then_some((naru_oci_fallback::EXCLUSIVE_REQUESTS_LABEL, "true")),

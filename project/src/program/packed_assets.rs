@@ -28,16 +28,19 @@ impl PackedAssets {
     /// `None` if the image has no assets that Naru has packed.
     pub fn of_image(image: &PackedImage) -> anyhow::Result<Option<Self>> {
         let (manifest, config) = (&image.manifest, &image.config);
-        if config["config"]["Labels"][ASSETS_LABEL] != ASSETS_DIR {
+        // workerd's image has all as fields of its config.
+        let places = [&config["config"]["Labels"], &manifest["annotations"], &config["config"]];
+        let text = |name: &str| places.into_iter().find_map(|place| place[name].as_str());
+        if text(ASSETS_LABEL) != Some(ASSETS_DIR) {
             return Ok(None);
         }
         let layer = digest(image.layers().last().context("it has no layer")?);
-        let withheld = manifest["annotations"][WITHHELD_ANNOTATION].as_str().map(serde_json::from_str);
+        let withheld = text(WITHHELD_ANNOTATION).map(serde_json::from_str);
         Ok(Some(Self {
             layer_digest: layer.to_owned(),
             layer: image.layer(layer).map(<[u8]>::to_vec),
             withheld: withheld.transpose().context(WITHHELD_ANNOTATION)?,
-            is_handler_first: config["config"]["Labels"][HANDLER_FIRST_LABEL] == "true",
+            is_handler_first: text(HANDLER_FIRST_LABEL) == Some("true"),
         }))
     }
 

@@ -67,6 +67,18 @@ fn pack(dir: &Path, text: &str) -> anyhow::Result<Program> {
             );
         }
         if public.contains(file.as_str()) {
+            let by_name = Path::new(file).ancestors().find_map(|part| Some((part, Secret::by_name(part)?)));
+            if let Some((part, secret)) =
+                by_name.or_else(|| Some((Path::new(file), Secret::by_content(&real)?)))
+            {
+                let pattern =
+                    if part == Path::new(file) { file.clone() } else { format!("{}/**/*", part.display()) };
+                bail!(
+                    "{file} among the public files is {}: list {pattern:?} in the component's `exclude_files` to leave it \
+                     out, or name the file itself in its `files` to publish it",
+                    secret.description()
+                );
+            }
             let content = File::open(&real).with_context(|| format!("cannot read {}", path.display()))?;
             if let Some(sensitive) = Sensitive::find(&path, content) {
                 bail!(

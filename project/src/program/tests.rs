@@ -150,6 +150,28 @@ fn a_database_of_a_spin_file_server_is_published_or_left_out_only_on_request() {
 }
 
 #[test]
+fn a_spin_file_server_publishes_no_secret_that_its_manifest_does_not_name() {
+    for (secret, pattern) in
+        [(".env", "assets/.env"), (".git/config", "assets/.git/**/*"), ("tls.key", "assets/tls.key")]
+    {
+        let packed = |source: &str, keys: &str| {
+            let dir = spin_dir(&format!(
+                "source = '../target/{source}.wasm'\nfiles = [{{ source = 'assets', destination = '/' }}]\n{keys}"
+            ));
+            fs::write(dir.path().join("target/spin_static_fs.wasm"), COMMAND).unwrap();
+            let path = dir.path().join("app/assets").join(secret);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, "TOKEN=1").unwrap();
+            load(&dir, "app").map(drop)
+        };
+        let error = packed("spin_static_fs", "").unwrap_err();
+        assert!(error.contains(&format!("list {pattern:?} in")), "{error}");
+        packed("spin_static_fs", &format!("exclude_files = ['{pattern}']")).unwrap();
+        packed("web", "").unwrap();
+    }
+}
+
+#[test]
 fn the_digest_of_a_spin_application_changes_only_with_its_content() {
     let component = "source = '../target/web.wasm'\nfiles = ['assets/*']";
     let (one, other) = (spin_dir(component), spin_dir(component));

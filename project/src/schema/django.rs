@@ -16,14 +16,14 @@ use crate::{
 const MAX_DEPTH: usize = 4;
 
 /// The way in which a command in a project's image gets the Django settings of its server.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum DjangoSetup {
     /// Naru starts the server with this `module:name`.
     Entry(String),
     /// Both are guesses: the server's module, and the path of `manage.py` in the project.
     Dockerfile { module: Option<String>, manage: String },
     /// `reason` is a clause that can follow "since".
-    Unknown { reason: &'static str },
+    Unknown { reason: String },
 }
 
 impl Plan {
@@ -46,7 +46,7 @@ impl Plan {
         let manage = manage.strip_prefix(tree.dir())?.to_string_lossy().into_owned();
         let start = StartCommand::read(&read_lossy(self.manifest()), files);
         Ok((!start.migrates()).then(|| match start.reason_against_release() {
-            Some(reason) => DjangoSetup::Unknown { reason },
+            Some(reason) => DjangoSetup::Unknown { reason: reason.into() },
             None => DjangoSetup::Dockerfile { module: start.module(), manage },
         }))
     }
@@ -91,7 +91,7 @@ mod tests {
                 manage: "site/manage.py".into(),
             })
         };
-        let unknown = |reason: &'static str| Some(DjangoSetup::Unknown { reason });
+        let unknown = |reason: &str| Some(DjangoSetup::Unknown { reason: reason.into() });
         for (dockerfile, script, expected) in [
             ("CMD gunicorn shop.wsgi:application", "python manage.py migrate", guess(Some("shop.wsgi"))),
             ("RUN python manage.py migrate\nCMD python manage.py runserver", "", guess(None)),

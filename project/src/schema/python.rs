@@ -32,6 +32,8 @@ impl Plan {
         let Some(entry) = self.python_entry() else { return Ok(None) };
         let code = Code::read(&self.dir)?;
         let setup = table_setup::find(&self.python_sources(&code), entry);
+        let setup =
+            if matches!(self.recipe(), Recipe::Server(_)) { setup.map(TableSetup::for_linux) } else { setup };
         // Such code may be what has made a file of reference data.
         Ok(if setup.is_some() && Code::database_files(&self.dir)?.is_empty() { setup } else { None })
     }

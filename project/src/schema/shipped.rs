@@ -1,29 +1,27 @@
-//! Finds the SQLite files in a project's image whose content the application would not get.
+//! Finds the files in a project's image whose content the application would not get.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::{
     advice::{code::Code, shipped_databases},
-    file_rules::APP_DIR,
+    file_rules::{APP_DIR, selection},
     plan::Plan,
     tree::has_extension,
 };
 
 impl Plan {
-    /// The SQLite files, relative to its directory, that the volume at one of these `paths` of the container would hide.
-    pub fn databases_under_volume(&self, paths: &[String]) -> anyhow::Result<Vec<String>> {
-        let dirs: Vec<_> = paths
-            .iter()
-            .filter_map(|path| Path::new(path).strip_prefix(APP_DIR).ok())
-            // A volume for the whole project gets its files.
-            .filter(|dir| !dir.as_os_str().is_empty())
-            .collect();
-        if dirs.is_empty() || !(self.is_python_wasm() || self.linux_reason().is_some()) {
+    /// The files, relative to its directory, that the volume at one of these `paths` of the container would hide.
+    /// A Linux server has none, since its volumes get the project's files.
+    pub fn files_under_volume(&self, paths: &[String]) -> anyhow::Result<Vec<PathBuf>> {
+        let dirs: Vec<_> =
+            paths.iter().filter_map(|path| Path::new(path).strip_prefix(APP_DIR).ok()).collect();
+        if dirs.is_empty() || !self.is_python_wasm() {
             return Ok(Vec::new());
         }
-        let mut files = Code::database_files(&self.dir)?;
-        files.retain(|file| dirs.iter().any(|dir| Path::new(file).starts_with(dir)));
-        Ok(files)
+        let entries = selection::select(&self.dir, false)?.entries;
+        let files = entries.iter().filter(|entry| !entry.file_type().is_dir());
+        let files = files.filter_map(|entry| entry.path().strip_prefix(&self.dir).ok());
+        Ok(files.filter(|file| dirs.iter().any(|dir| file.starts_with(dir))).map(Path::to_owned).collect())
     }
 
     /// The SQLite files, relative to its directory, for which Python's `sqlite3` may open the replicated database instead.
@@ -76,8 +74,8 @@ mod tests {
         ] {
             assert_eq!(project(code).replaced_databases().unwrap(), expected, "{code}");
         }
-        let hidden = |path: &str| project("").databases_under_volume(&[path.into()]).unwrap();
-        assert_eq!(hidden("/app/data"), ["data/shop"]);
+        let hidden = |path: &str| project("").files_under_volume(&[path.into()]).unwrap();
+        assert_eq!(hidden("/app/data"), [Path::new("data/shop")]);
         assert!(hidden("/data").is_empty());
     }
 }

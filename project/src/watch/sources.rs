@@ -92,8 +92,17 @@ impl Sources {
 
 fn scan(watched: &Watched, known: &Files) -> anyhow::Result<Files> {
     let mut files = Files::new();
+    // Each build writes to the command's own output, which may be a file of the project, or lead to one through `tee`.
+    let identity = |metadata: &Metadata| (metadata.dev(), metadata.ino());
+    let outputs =
+        ["/dev/stdout", "/dev/stderr"].map(|path| Path::new(path).metadata().ok().as_ref().map(identity));
     for path in watched.paths() {
         let Some(metadata) = path.metadata().ok().filter(Metadata::is_file) else { continue };
+        if outputs.contains(&Some(identity(&metadata)))
+            || path.extension().is_some_and(|extension| extension == "log")
+        {
+            continue;
+        }
         let modified = (metadata.mtime(), metadata.mtime_nsec());
         let stamp = Stamp { inode: metadata.ino(), size: metadata.len(), modified };
         let version = known.get(&path).filter(|version| version.stamp == stamp).cloned();
@@ -141,6 +150,7 @@ mod tests {
         watched.add(dir.path());
         sources.watch(watched).await.unwrap();
         write(dir.path(), "generated.js", "one");
+        write(dir.path(), "dev.log", "naru: building");
         assert!(tokio::time::timeout(POLL_INTERVAL * 3, sources.changed()).await.is_err());
         // An edit during a build is not lost.
         write(dir.path(), "generated.js", "two");

@@ -8,6 +8,7 @@ mod disk_usage;
 pub mod durable;
 pub mod format;
 pub mod guest_files;
+mod lexical;
 pub mod memory_dir; // Volumes with text from the API.
 mod mounts; // Mount points, and file systems in memory.
 mod ownership; // Volumes of a pod with an `fsGroup`.
@@ -16,6 +17,7 @@ mod search; // Finds a file in a directory that a container writes.
 pub mod twin; // Small files with a copy.
 
 pub use disk_usage::DiskUsage;
+pub use lexical::normalized;
 pub use mounts::{is_mount_point, mount_memory, refuse_mount_point, unmount_below};
 pub use ownership::{give_to_group, is_given_to_group};
 pub use search::find_file;

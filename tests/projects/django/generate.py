@@ -15,4 +15,4 @@ with tempfile.TemporaryDirectory() as packages:
 
 Path("requirements.txt").write_text("django\n")
 with open("mysite/settings.py", "a") as settings:
-    settings.write('DEBUG = False\nALLOWED_HOSTS = [".localhost", ".test"]\n')
+    settings.write('DEBUG = False\nALLOWED_HOSTS = [".test"]\n')

@@ -1,10 +1,14 @@
-// The probes whose results on Naru are not workerd's. reference.mjs makes a page of the documentation from this list.
+// The probes whose results on Naru are not those of workerd with Miniflare's local bindings. The wording of most errors is not
+// compared.
 //
-// "AREA/NAME": { naru, api, text }
+// "AREA/NAME": { naru, api, text, engines }
 // - `naru` is Naru's result, as `describe` gives it, or a pattern for its error or for its JSON.
-// - `api` and `text` are the cells of the page's row, in Markdown.
+// - `api` and `text` tell users what differs, and how it is on Naru.
+// - `engines` are those of Naru that have the difference. Without it, only the interpreter has it.
 
-export const sections = {
+const BOTH = ["interpreter", "workerd"];
+
+const sections = {
   "The language and web APIs": {
     "language/recursion": {
       naru: [500, { threw: "RangeError" }],
@@ -87,7 +91,7 @@ export const sections = {
     "node/missingFunctions": {
       naru: Array(4).fill({ threw: "NotSupportedError" }),
       api: "`assert`, `path`, `util`, `zlib`",
-      text: "Functions that are [not listed](javascript-apis.md#nodejs-modules) throw, such as deep comparisons, `path.win32` and Brotli.",
+      text: "Functions that are not listed in docs/reference/javascript.md throw, such as deep comparisons, `path.win32` and Brotli.",
     },
     "node/argumentCodes": {
       naru: Array(3).fill({ threw: "TypeError" }),
@@ -220,11 +224,18 @@ export const sections = {
       naru: /KV put: /,
       api: "KV: size",
       text: "A value has up to 1 MiB, not 25.",
+      engines: BOTH,
     },
     "kv/limits": {
-      naru: ["<undefined>", "<undefined>", null, 1],
+      naru: ["<undefined>", null, 1],
       api: "KV: other limits",
-      text: "A `Blob`, lifetimes below 60 seconds, and more than 100 keys in `get` are accepted.",
+      text: "Lifetimes below 60 seconds, and more than 100 keys in `get`, are accepted.",
+      engines: BOTH,
+    },
+    "kv/blob": {
+      naru: "<undefined>",
+      api: "KV: `put`",
+      text: "A `Blob` is accepted.",
     },
     "kv/loneSurrogates": {
       naru: ["\ufffd", ["\ufffd", 3]],
@@ -235,21 +246,25 @@ export const sections = {
       naru: [1, "undefined"],
       api: "D1: `meta`",
       text: "`rows_read` counts the rows of the result, and `rows_written` equals `changes`. There is no `size_after`.",
+      engines: BOTH,
     },
     "d1/syntaxError": {
       naru: 'D1_ERROR: near "SELEC": syntax error: SQLITE_ERROR',
       api: "D1: errors",
-      text: "Messages have no offset in the statement, and those of `exec` no line.",
+      text: "Messages have no offset in the statement, and those of `exec` do not name the line that has failed.",
+      engines: BOTH,
     },
     "d1/deleteWithLimit": {
       naru: /near "LIMIT": syntax error/,
       api: "D1: `LIMIT` in `DELETE` and `UPDATE`",
       text: "A syntax error. Write `WHERE rowid IN (SELECT rowid … LIMIT n)`.",
+      engines: BOTH,
     },
     "r2/encryption": {
       naru: /does not support the option ssecKey/,
       api: "R2: `ssecKey`",
       text: "Throws. Encrypt with `crypto.subtle`.",
+      engines: BOTH,
     },
     "r2/limits": {
       naru: [1, { a: "b" }],
@@ -260,16 +275,19 @@ export const sections = {
       naru: /does not support the contentType "v8"/,
       api: "Queues: the type `v8`",
       text: "Throws. Use `json` or `bytes`.",
+      engines: BOTH,
     },
     "queues/metrics": {
       naru: /does not support metrics/,
       api: "Queues: `metrics`",
       text: "Throws, and `send` returns none. Use `naru queue ls`.",
+      engines: BOTH,
     },
     "workers/location": {
       naru: "<undefined>",
       api: "`request.cf`",
       text: "It has no fields: Naru does not know where a client is.",
+      engines: BOTH,
     },
     "workers/assetRedirects": {
       naru: [200, 307],
@@ -289,4 +307,11 @@ export const sections = {
   },
 };
 
-export const differences = Object.assign({}, ...Object.values(sections));
+const all = Object.values(sections).flatMap(Object.entries);
+
+/**
+ * @param {string} engine
+ * @returns {Record<string, { naru: unknown }>} The entries that apply to it.
+ */
+export const differencesOf = (engine) =>
+  Object.fromEntries(all.filter(([, { engines = ["interpreter"] }]) => engines.includes(engine)));

@@ -1,9 +1,10 @@
 // Runs the probes on workerd and on Naru. Their results must be equal, or be listed in differences.mjs.
 //
-// usage: node run.mjs [--url URL --host ADDRESS] [AREA[/PATTERN]...]
+// usage: node run.mjs [--url URL --host ADDRESS --engine ENGINE] [AREA[/PATTERN]...]
 //
 // URL is that of this project on Naru. Without it, workerd's results are printed. The stand-ins listen at ADDRESS,
-// which must be a node's: pods reach no other loopback address of the host.
+// which must be a node's: pods reach no other loopback address of the host. ENGINE is the one that runs the project on Naru:
+// `interpreter`, which is the default, or `workerd`.
 //
 // - Each file in src/areas exports `probes`: functions that get `{ env, ctx, request, servers }`, and return any value.
 // - The probes of the area `wire` run here, as clients of src/routes.js.
@@ -15,7 +16,7 @@ import { request } from "node:http";
 import { parse } from "node:path";
 import { buffer } from "node:stream/consumers";
 import { parseArgs } from "node:util";
-import { differences } from "./differences.mjs";
+import { differencesOf } from "./differences.mjs";
 import { wireProbes } from "./wire.mjs";
 import { startWorkerd } from "./workerd.mjs";
 
@@ -61,12 +62,12 @@ function compare(expected, actual, path = "") {
 }
 
 /** The reasons for which a probe fails. */
-function judge(id, expected, actual) {
+function judge(difference, expected, actual) {
   if ("error" in expected) return [`it throws on workerd: ${expected.error}`];
   const mismatches = compare(expected, actual);
-  if (!(id in differences)) return mismatches;
+  if (!difference) return mismatches;
   if (mismatches.length === 0) return ["the results are equal: remove it from differences.mjs"];
-  const { naru } = differences[id];
+  const { naru } = difference;
   const isListed =
     naru instanceof RegExp
       ? naru.test(actual.error ?? JSON.stringify(actual.value))
@@ -75,7 +76,8 @@ function judge(id, expected, actual) {
 }
 
 /** Returns the number of failures. */
-async function runAll(workerdUrl, { url: naruUrl, host }, filters) {
+async function runAll(workerdUrl, { url: naruUrl, host, engine }, filters) {
+  const differences = differencesOf(engine);
   const servers = {};
   for (const name of stems("servers")) servers[name] = await (await import(`./servers/${name}.mjs`)).default(host);
   const ids = [];
@@ -93,7 +95,7 @@ async function runAll(workerdUrl, { url: naruUrl, host }, filters) {
       const id = `${area}/${name}`;
       ids.push(id);
       const expected = await runProbe(workerdUrl, area, name, servers);
-      if (naruUrl) report(id, judge(id, expected, await runProbe(naruUrl, area, name, servers)));
+      if (naruUrl) report(id, judge(differences[id], expected, await runProbe(naruUrl, area, name, servers)));
       else console.log(id, "error" in expected ? `THROWS ${expected.error}` : JSON.stringify(expected.value));
     }
   }
@@ -104,7 +106,11 @@ async function runAll(workerdUrl, { url: naruUrl, host }, filters) {
   return failures;
 }
 
-const options = { url: { type: "string" }, host: { type: "string", default: "127.0.0.1" } };
+const options = {
+  url: { type: "string" },
+  host: { type: "string", default: "127.0.0.1" },
+  engine: { type: "string", default: "interpreter" },
+};
 const { values, positionals } = parseArgs({ options, allowPositionals: true });
 const workerd = await startWorkerd();
 const failures = await runAll(await workerd.ready, values, positionals).finally(() => workerd.dispose());

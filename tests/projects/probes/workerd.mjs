@@ -21,9 +21,15 @@ const nodeModules = {
 
 /** Returns the `Miniflare`, whose `ready` resolves to its URL. `options` are further ones of Miniflare. */
 export async function startWorkerd(options) {
-  const config = JSON.parse(readFileSync("wrangler.json", "utf8"));
+  // Without `cf: false`, Miniflare downloads the value of `request.cf`.
+  return new Miniflare({ ...options, ...(await describeWorker(".")), cf: false });
+}
+
+/** Miniflare's options for the Worker in the directory `dir`. */
+export async function describeWorker(dir) {
+  const config = JSON.parse(readFileSync(`${dir}/wrangler.json`, "utf8"));
   const { outputFiles } = await build({
-    entryPoints: [config.main],
+    entryPoints: [`${dir}/${config.main}`],
     bundle: true,
     write: false,
     format: "esm",
@@ -36,23 +42,21 @@ export async function startWorkerd(options) {
     logLevel: "error",
   });
   const names = (bindings = []) => bindings.map(({ binding }) => binding);
-  const { services = [], queues = { producers: [], consumers: [] } } = config;
-  return new Miniflare({
-    ...options,
+  const { ratelimits = [], services = [], queues = { producers: [], consumers: [] } } = config;
+  return {
     name: config.name,
     modules: [{ type: "ESModule", path: "bundle.js", contents: outputFiles[0].text }],
     compatibilityDate: config.compatibility_date,
     compatibilityFlags: config.compatibility_flags,
-    // Otherwise, Miniflare downloads the value of `request.cf`.
-    cf: false,
     bindings: config.vars,
     kvNamespaces: names(config.kv_namespaces),
     d1Databases: names(config.d1_databases),
     r2Buckets: names(config.r2_buckets),
     assets: config.assets && { ...config.assets, routerConfig: { has_user_worker: true } },
     serviceBindings: Object.fromEntries(services.map(({ binding, service }) => [binding, service])),
+    ratelimits: Object.fromEntries(ratelimits.map(({ name, ...settings }) => [name, settings])),
     versionMetadata: config.version_metadata?.binding,
     queueProducers: Object.fromEntries(queues.producers.map(({ binding, queue }) => [binding, queue])),
     queueConsumers: Object.fromEntries(queues.consumers.map(({ queue }) => [queue, { maxBatchTimeout: 0 }])),
-  });
+  };
 }

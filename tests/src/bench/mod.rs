@@ -21,7 +21,7 @@ use std::{
 };
 
 use crate::{
-    Cluster, eventually,
+    Cluster, eventually, eventually_within,
     hosts::{Host, Network},
     members::{NAMES, leader},
 };
@@ -92,6 +92,29 @@ pub fn cpu_seconds(pid: u32) -> f64 {
     let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2);
     let own: f64 = fields.filter_map(|field| field.parse::<f64>().ok()).sum::<f64>() / 100.0;
     own + children(pid).into_iter().map(cpu_seconds).sum::<f64>()
+}
+
+/// Waits until the cluster uses less than a tenth of a core. It optimises code in the background.
+pub async fn settle(cluster: &Cluster) {
+    eventually_within(Duration::from_mins(5), "the cluster is quiet", async || {
+        let before = total_cpu_seconds(cluster);
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        let used = total_cpu_seconds(cluster) - before;
+        if used < 0.2 { Ok(()) } else { Err(format!("{used:.1} s of CPU time in 2 s")) }
+    })
+    .await;
+}
+
+/// The CPU time of all of the cluster's processes, including those that have exited, such as compilers.
+pub fn total_cpu_seconds(cluster: &Cluster) -> f64 {
+    let exited_ticks = |pid: u32| {
+        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+        // `cutime` and `cstime` are the 14th and 15th field after the name, in 1/100 s.
+        let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(13).take(2);
+        fields.filter_map(|field| field.parse::<f64>().ok()).sum::<f64>()
+    };
+    let pids = descendants(cluster.pid()).into_iter().chain([cluster.pid()]);
+    cpu_seconds(cluster.pid()) + pids.map(exited_ticks).sum::<f64>() / 100.0
 }
 
 /// A table in Markdown.

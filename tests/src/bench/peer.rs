@@ -39,6 +39,7 @@ impl Peer {
         Self::start("bench", |dir, address| {
             let mut esbuild = Command::new(programs.join("esbuild"));
             esbuild.arg(entry).args(["--bundle", "--format=esm", "--external:node:*", "--outfile=bundle.js"]);
+            esbuild.args(["--conditions=workerd", "--define:process.env.NODE_ENV=\"production\""]);
             finish(esbuild.current_dir(dir)).ok();
             let text = format!(
                 r#"using Workerd = import "/workerd/workerd.capnp";

@@ -139,7 +139,9 @@ async fn a_component_gets_the_requests_that_name_no_file_and_cannot_change_the_f
     let browser = behind.header("x-script", "path").header("accept", "text/html");
     assert_eq!(browser.path("/about").call("").await, "about");
     assert_eq!(browser.path("/users/7").call("").await, "/users/7");
-    assert_eq!(browser.header("sec-fetch-mode", "navigate").path("/users/7").call("").await, "home");
+    for (name, value) in [("sec-fetch-mode", "navigate"), ("upgrade-insecure-requests", "1")] {
+        assert_eq!(browser.header(name, value).path("/users/7").call("").await, "home");
+    }
     eventually("an instance is reused", async || {
         Some(behind.call("requests").await).filter(|count| count != "1").ok_or("new")
     })

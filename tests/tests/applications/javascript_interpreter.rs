@@ -7,7 +7,7 @@ use std::{
 };
 
 use naru_tests::{
-    checkout, eventually, finish,
+    eventually, finish,
     javascript::{JavaScriptProject, Site},
 };
 use reqwest::Method;
@@ -17,15 +17,15 @@ async fn status(site: &Site, path: &str) -> reqwest::StatusCode {
     site.request(Method::GET, path).send().await.unwrap().status()
 }
 
-/// Runs the probes of these areas, or of all.
-fn compare_with_workerd(project: &JavaScriptProject, site: &Site, areas: &[&str]) {
+/// Runs the probes, with `further` arguments of `run.mjs`.
+pub fn compare_with_workerd(project: &JavaScriptProject, site: &Site, further: &[&str]) {
     let node = project.cluster.kubectl().field("nodes", ".items[0].status.addresses[0].address");
     let arguments = ["run.mjs", "--url", site.url.as_str(), "--host", &node];
-    let output = finish(Command::new("node").args(arguments).args(areas).current_dir(&project.dir));
+    let output = finish(Command::new("node").args(arguments).args(further).current_dir(&project.dir));
     assert_eq!(output.code, 0, "{}{}", output.stdout, output.stderr);
 }
 
-async fn check_bodies(site: &Site) {
+pub async fn check_bodies(site: &Site) {
     let echo = site.request(Method::POST, "/echo").send().await.unwrap();
     assert_eq!(echo.headers()["x-url"], site.url.join("/echo").unwrap().as_str());
 
@@ -40,12 +40,6 @@ async fn check_bodies(site: &Site) {
 /// The values that the modules of an instance have read while they loaded.
 async fn at_load(site: &Site) -> Value {
     serde_json::from_str(&site.get("/load").await).unwrap()
-}
-
-#[test]
-fn the_reference_lists_the_differences_from_workerd() {
-    naru_test_needs::programs(&["node"]);
-    finish(Command::new("node").arg(checkout("tests/projects/probes/reference.mjs"))).ok();
 }
 
 #[tokio::test]

@@ -80,10 +80,10 @@ async fn a_hono_project_uses_each_binding_of_its_wrangler_file_in_two_versions()
     assert!(refusal.contains("(Error): the application did not load: SyntaxError"), "{refusal}");
     assert_eq!(shop.get("/settings").await, "version two: undefined 3 hunter2");
 
-    // Nor does a handler that throws in its first request. A status of its own passes, and is no excuse for the next
+    // Nor does a handler that throws in its first request. A status other than 500 passes, and is no excuse for the next
     // version, even if it looks like a failure.
     let own = r"const headers = { 'naru-guest-failed': 'true', 'x-request-id': '1' };
-        export default { fetch: () => new Response('the service failed\nrequest id: 1\n', { status: 500, headers }) }";
+        export default { fetch: () => new Response('the service failed\nrequest id: 1\n', { status: 503, headers }) }";
     project.write("src/index.ts", own);
     project.deploy(&[]);
     project.write("src/index.ts", "export default { fetch: (_, env) => env.NOTES.get('title') }");
@@ -101,9 +101,15 @@ async fn a_hono_project_uses_each_binding_of_its_wrangler_file_in_two_versions()
 #[tokio::test]
 async fn each_environment_runs_the_output_of_the_projects_own_build_with_its_own_data() {
     let project = JavaScriptProject::start("generated");
+    let refusal = project.naru(&["deploy"]).refused();
+    assert!(
+        refusal.contains("needs workerd in a Linux container, because it has Durable Objects"),
+        "{refusal}"
+    );
+    project.write("naru.toml", "engine = 'interpreter'");
     assert!(project.naru(&["deploy"]).refused().contains("--allow-missing ROOMS"));
-    assert!(!project.dir.join("dist").exists(), "the refusal needs no build");
-    project.write("naru.toml", "allow-missing = ['ROOMS']");
+    assert!(!project.dir.join("dist").exists(), "the refusals need no build");
+    project.write("naru.toml", "engine = 'interpreter'\nallow-missing = ['ROOMS']");
     assert!(project.naru(&["deploy"]).refused().contains("does not provide the global HTMLRewriter"));
     project.write("naru.toml", "allow-missing = ['ROOMS', 'HTMLRewriter']");
     let refusal = project.naru(&["deploy", "--environment", "staging"]).refused();

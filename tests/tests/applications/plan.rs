@@ -62,6 +62,31 @@ fn a_plan_needs_no_tool_and_can_be_saved_and_changed() {
 }
 
 #[test]
+fn a_dry_run_runs_no_filter_of_the_repository() {
+    naru_test_needs::programs(&["git"]);
+    let shop = Fixture::new(&[("index.html", "Hello"), (".gitattributes", "* filter=x")]);
+    let script = "git init -q; git add .; git -c user.name=Kim -c user.email=kim@example.com commit -qm first
+        git config filter.x.clean 'touch .git/ran; cat'; touch -d '+1 min' index.html";
+    finish(
+        std::process::Command::new("sh")
+            .args(["-ec", script])
+            .current_dir(shop.home("shop"))
+            .env("HOME", shop.0.path())
+            .env_remove("KUBECONFIG"),
+    )
+    .ok();
+    finish(
+        naru_command()
+            .args(["deploy", "--dry-run"])
+            .current_dir(shop.home("shop"))
+            .env("HOME", shop.0.path())
+            .env_remove("KUBECONFIG"),
+    )
+    .ok();
+    assert!(!shop.home("shop/.git/ran").exists());
+}
+
+#[test]
 fn a_deployment_begins_with_what_it_has_found_and_is_the_same_with_a_saved_plan() {
     let shop = Fixture::new(&[("index.html", "Hello")]);
     let first = shop.naru("deploy --dry-run");

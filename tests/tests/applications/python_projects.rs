@@ -177,7 +177,13 @@ async fn a_new_django_project_has_the_replicated_database_which_behaves_like_cpy
     assert!(refusal.contains("5.1.15 does not work on Python 3.14"), "{refusal}");
     project.write("requirements.txt", &requirements);
     let settings = fs::read_to_string(project.dir.join("mysite/settings.py")).unwrap();
-    project.write("mysite/settings.py", &format!("{settings}import os\nDEBUG = 'DEBUG' in os.environ\n"));
+    // Nobody runs `collectstatic`, so the manifest is missing.
+    let storage = "STATIC_ROOT = BASE_DIR / 'collected'\nSTORAGES = {'default': {'BACKEND': 'django.core.files.storage.FileSystemStorage'}, \
+                   'staticfiles': {'BACKEND': 'django.contrib.staticfiles.storage.ManifestStaticFilesStorage'}}";
+    project.write(
+        "mysite/settings.py",
+        &format!("{settings}import os\nDEBUG = 'DEBUG' in os.environ\n{storage}\n"),
+    );
     let site = Site::at(&project.deploy(&["--replicas", "2"]).ok());
 
     assert!(site.get("/admin/login/").await.contains("/static/admin/css/base.css"));

@@ -100,7 +100,7 @@ fn the_old_name_of_rusts_target_is_refused_unless_the_projects_rust_has_it() {
         shop.check_refused(command, "*with wasm32-wasip1 *spin.toml, in both `build.command` and `source`");
     }
     shop.write("web/rust-toolchain", "1.77");
-    shop.naru("deploy --dry-run").ok();
+    shop.naru("build -o shop.naru").ok();
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn wit_packages_are_fetched_by_an_installed_tool_which_is_otherwise_named() {
     shop.install("wkg", "exit 1");
     shop.check_refused("deploy", "*b:b@1.0.0: run `wkg wit fetch` in *");
     build_with("true");
-    shop.naru("deploy --dry-run").ok();
+    shop.naru("build -o shop.naru").ok();
 
     build_with("test -f wit/deps/b.wit");
     let fetch = r#"[ "$*" = 'wit fetch' ] && mkdir -p wit/deps && echo 'package b:b@1.0.0; interface b {}' > wit/deps/b.wit"#;
@@ -149,7 +149,7 @@ fn wit_packages_are_fetched_by_an_installed_tool_which_is_otherwise_named() {
     shop.write("wit/deps/own.wit", "package local:types;");
     shop.check_refused("deploy", "*`wash wit fetch`*replaces the packages that are there");
     fs::remove_dir_all(shop.dir.join("wit/deps")).unwrap();
-    shop.naru("deploy --dry-run").ok();
+    shop.naru("build -o shop.naru").ok();
 }
 
 #[test]

@@ -7,6 +7,7 @@ use naru_tests::{
     applications::{Guest, assert_matches},
     eventually, guest,
 };
+use serde_json::{Value, json};
 
 /// A user of `naru access grant`.
 struct Teammate<'a> {
@@ -187,4 +188,59 @@ fn check_counts(admin: &Kubectl, tenant: &Kubectl) {
     for resource in writable.into_iter().filter(|resource| !resource.starts_with("events")) {
         assert!(counts.contains(&format!("\"count/{resource}\"")), "{resource} has no count in {counts}");
     }
+}
+
+/// Runs a command with `-o json`, and parses all of its standard output.
+fn json_of(cluster: &Cluster, command: &str) -> Value {
+    let args: Vec<_> = command.split(' ').chain(["-o", "json"]).collect();
+    serde_json::from_str(&cluster.naru(&args).ok()).unwrap()
+}
+
+#[tokio::test]
+async fn a_program_manages_tenants_and_their_domains() {
+    let cluster = Cluster::start();
+    let run = |command: &str| json_of(&cluster, command);
+    let created = run("tenant create shop --domain Shop.test --domain b.test");
+    assert_eq!((&created["status"], &created["hard"]["pods"]), (&json!("active"), &json!("32")));
+    assert_eq!(
+        run("tenant create shop --domain a.test")["domains"],
+        json!(["a.test", "b.test", "shop.test"])
+    );
+
+    // A refused grant creates and changes nothing.
+    let second_grant = ["tenant", "create", "blog", "--pods=1", "--domain=blog.test", "--domain=shop.test"];
+    assert!(cluster.naru(&second_grant).refused().contains("granted to the namespace shop"));
+    cluster.kubectl().run(&["get", "namespace", "blog"]).refused();
+    run("tenant create blog");
+    assert!(cluster.naru(&second_grant).refused().contains("granted to the namespace shop"));
+    let blog = &run("tenant ls")[0];
+    assert_eq!((&blog["domains"], &blog["hard"]["pods"]), (&json!([]), &json!("32")));
+
+    assert_eq!(run("tenant suspend shop")["status"], "suspended");
+    assert_eq!(run("tenant resume shop")["status"], "active");
+    assert_eq!(run("tenant delete shop --yes"), json!({ "name": "shop", "status": "deleted" }));
+    assert_eq!(run("tenant create blog --domain shop.test")["domains"], json!(["shop.test"]));
+}
+
+#[tokio::test]
+async fn an_idle_application_reserves_no_cpu_and_a_secret_without_a_pod_fails_with_the_reason() {
+    let cluster = Cluster::start();
+    let run = |command: &str| json_of(&cluster, command);
+    run("tenant create shop --cpu 100m");
+    let program = guest("spin7").display().to_string();
+    cluster.naru(&["deploy", &program, "--name=web", "-n=shop", "--cpu=100m"]).ok();
+    assert_eq!(
+        run("secret set KEY=one --app web -n shop"),
+        json!({ "namespace": "shop", "application": "web", "state": "applied", "secrets": ["KEY"] })
+    );
+    assert_eq!(run("secret ls --app web -n shop"), json!([{ "name": "KEY" }]));
+    let cpu = "--output=jsonpath={.items[0].spec.containers[0].resources.requests.cpu}";
+    assert_eq!(cluster.kubectl().run(&["get", "pods", "-n=shop", cpu]).ok(), "0");
+
+    run("tenant create shop --pods 1");
+    let deadline = r#"{"spec": {"progressDeadlineSeconds": 3}}"#;
+    cluster.kubectl().run(&["patch", "napp", "web", "-n=shop", "--type=merge", "-p", deadline]).ok();
+    let change = ["secret", "set", "KEY=two", "--app=web", "-n=shop", "--timeout=1h"];
+    assert_matches(&cluster.naru(&change).refused(), "*secrets are stored*lacks a pod*exceeded quota*");
+    assert_eq!(run("status web -n shop")[0]["state"], "degraded");
 }

@@ -1,13 +1,15 @@
 //! WebSockets in each language, judged by workerd, uvicorn and Autobahn. The projects are in `tests/projects/websockets`.
 
-use std::{collections::BTreeMap, fs, process::Command};
+use std::{collections::BTreeMap, fs, path::Path, process::Command};
 
 use futures::{SinkExt as _, StreamExt as _};
 use naru_tests::{
+    Cluster,
     applications::Server,
     checkout, finish,
-    javascript::{JavaScriptProject, Site},
-    needs_tools, sample, tool,
+    javascript::{JavaScriptProject, LIBRARIES, Site, build_interpreter, cache_home, copy_into},
+    linux::{LinuxCluster, image, push},
+    naru_command, needs_tools, sample, tool,
 };
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
@@ -74,6 +76,54 @@ async fn javascript_has_the_transcripts_of_workerd_python_those_of_uvicorn_and_r
     })
     .await;
     compare(&project, "python", &site, Some(format!("http://{}", uvicorn.address)));
+}
+
+/// Deploys the project `back` in `dir`, and then the Worker `front` with a binding to it. `reference` is the address of a copy of
+/// `back` for workerd, unless that is a Worker.
+fn compare_through_binding(cluster: &Cluster, dir: &Path, back: &str, reference: Option<String>) {
+    let naru = |args: &[&str]| {
+        let mut command = naru_command();
+        command.args(args).current_dir(dir).env("KUBECONFIG", cluster.kubeconfig());
+        finish(command.envs([cache_home()]).env("npm_config_offline", "true")).ok()
+    };
+    let config = dir.join("front/wrangler.json");
+    fs::write(&config, fs::read_to_string(&config).unwrap().replace("javascript", back)).unwrap();
+    fs::copy(checkout("tests/projects/probes/workerd.mjs"), dir.join("workerd.mjs")).unwrap();
+    naru(&["deploy", back, "--timeout", "8m"]);
+    let url = naru(&["deploy", "front", "--timeout", "8m"]);
+    let node = cluster.kubectl().field("nodes", ".items[0].status.addresses[0].address");
+    let mut command = Command::new("node");
+    let output = finish(command.args(["bindings.mjs", url.trim(), &node]).args(reference).current_dir(dir));
+    assert_eq!(output.code, 0, "{}\n{}\n{}", output.stderr, naru(&["logs", "front"]), naru(&["logs", back]));
+}
+
+#[test]
+fn a_service_binding_to_a_worker_has_the_transcripts_of_workerd() {
+    let project = JavaScriptProject::start_with_libraries("websockets");
+    build_interpreter();
+    compare_through_binding(&project.cluster, &project.dir, "javascript", None);
+}
+
+#[tokio::test]
+async fn a_service_binding_to_a_linux_container_has_the_transcripts_of_workerd() {
+    naru_test_needs::programs(&["node", "npm"]);
+    needs_tools(&[LIBRARIES]);
+    build_interpreter();
+    let cluster = LinuxCluster::start().await;
+    cluster.restore_modules();
+    push(&["node"]);
+    let dir = cluster.temp_dir().join("websockets");
+    copy_into(&checkout("tests/projects/websockets"), &dir);
+    copy_into(&tool(LIBRARIES).join("ws"), &dir.join("server/ws"));
+    std::os::unix::fs::symlink(tool(LIBRARIES), dir.join("node_modules")).unwrap();
+    fs::write(dir.join("server/naru.toml"), format!("build.base = '{}'", image("node"))).unwrap();
+    let reference = Server::launch("listening", |_, port| {
+        let mut command = Command::new("node");
+        command.arg(dir.join("server/server.js")).env("PORT", port);
+        command
+    })
+    .await;
+    compare_through_binding(&cluster, &dir, "server", Some(reference.address.to_string()));
 }
 
 #[test]

@@ -7,6 +7,7 @@ mod deploy;
 mod exec;
 mod host_events;
 mod images;
+mod in_kubernetes;
 mod kubelet;
 mod logs;
 mod mixtures;
@@ -20,8 +21,11 @@ mod registries;
 mod resources;
 mod same_meaning;
 mod servers;
+mod stored_objects;
 mod tenant_disk;
+mod tenant_usage;
 mod volumes;
+mod workerd;
 
 use std::{
     fs::File,

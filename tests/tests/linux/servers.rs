@@ -223,6 +223,106 @@ async fn a_server_that_writes_at_its_start_fails_with_the_path_unless_the_loss_i
 }
 
 #[tokio::test]
+async fn a_server_that_catches_a_refused_write_fails_and_the_last_version_still_reaches_its_own_url() {
+    naru_test_needs::programs(&["npm"]);
+    let project = ServerProject::create("node");
+    project.write("package.json", r#"{"scripts": {"start": "node server.js"}}"#);
+    project.write("server.js", &FIXED_PORT.replace("second", "first"));
+    let url = project.deploy(&[]).ok();
+    let site = Site::at(&url);
+    let write = "try { require('fs').mkdirSync('uploads') } catch (error) { console.error(error.message) }";
+    project.write("server.js", &format!("{write}\n{FIXED_PORT}"));
+    let refusal = project.deploy(&[]).refused();
+    let reason = refusal.lines().last().unwrap();
+    assert!(reason.contains("cannot write /app/uploads") && reason.contains("first-request"), "{refusal}");
+    assert_eq!(site.get("/").await, "first");
+    assert_eq!(
+        project
+            .naru(&[
+                "exec",
+                "--",
+                "node",
+                "-e",
+                &format!("fetch('{}').then(r => r.text()).then(console.log)", url.trim())
+            ])
+            .ok(),
+        "first\n"
+    );
+
+    let settings = fs::read_to_string(project.dir.join("naru.toml")).unwrap();
+    project.write("naru.toml", &format!("first-request = false\n{settings}"));
+    project.deploy(&[]).ok();
+}
+
+#[tokio::test]
+async fn a_server_that_responds_with_500_fails_unless_the_serving_one_does() {
+    naru_test_needs::programs(&["npm"]);
+    let project = ServerProject::create("node");
+    project.write("package.json", r#"{"scripts": {"start": "node server.js"}}"#);
+    project.write("server.js", FIXED_PORT);
+    let site = Site::at(&project.deploy(&[]).ok());
+    let failure = "{ console.error('no such table'); response.statusCode = 500; return response.end() }";
+    project.write("server.js", &FIXED_PORT.replace("return response.end('second');", failure));
+    let refusal = project.deploy(&[]).refused();
+    assert!(refusal.contains("no such table"), "{refusal}");
+    assert!(refusal.lines().last().unwrap().contains("the response has the status 500"), "{refusal}");
+    assert_eq!(site.get("/").await, "second");
+
+    let settings = fs::read_to_string(project.dir.join("naru.toml")).unwrap();
+    project.write("naru.toml", &format!("first-request = false\n{settings}"));
+    project.deploy(&[]).ok();
+    project.write("naru.toml", &settings);
+    project.deploy(&["--env", "CHANGED=yes"]).ok();
+}
+
+#[tokio::test]
+async fn a_server_is_told_of_each_place_and_limit_that_would_cost_its_data() {
+    naru_test_needs::programs(&["npm"]);
+    let project = ServerProject::create("node");
+    project.write("package.json", r#"{"scripts": {"start": "node server.js"}}"#);
+    for (start, expected) in [
+        (
+            "const FILE = '../x.db';\nnew (require('node:sqlite').DatabaseSync)(FILE);",
+            ["names the database /x.db", "a path in the project"],
+        ),
+        ("require('fs').mkdirSync('/etc/todos');", ["cannot write /etc/todos", "--storage-path /etc/todos"]),
+    ] {
+        project.write("server.js", &format!("{start}\n{FIXED_PORT}"));
+        let refusal = project.deploy(&[]).refused();
+        assert!(expected.iter().all(|text| refusal.contains(text)), "{refusal}");
+    }
+    let hog = "const all = []; for (;;) all.push(Buffer.alloc(1 << 24, 1));";
+    project.write("server.js", &FIXED_PORT.replace("process.kill(process.pid);", hog));
+    project.deploy(&["--storage-path", "/data", "--memory", "128Mi"]).ok();
+    let refusal = project.naru(&["secret", "set", "DB_PATH=../x.db"]).refused();
+    assert!(refusal.contains("DB_PATH names the database /x.db"), "{refusal}");
+
+    let site = Site::at(&project.deploy(&["--unset", "storage.paths"]).ok());
+    assert_eq!(site.request(Method::GET, "/stop").send().await.unwrap().status(), 502);
+    project.wait_for_status("it ran out of memory").await;
+}
+
+#[tokio::test]
+async fn a_kept_directory_has_the_project_s_files_also_when_the_whole_project_is_kept_later() {
+    naru_test_needs::programs(&["npm"]);
+    let project = ServerProject::create("node");
+    fs::create_dir(project.dir.join("data")).unwrap();
+    project.write("package.json", r#"{"scripts": {"start": "node server.js"}}"#);
+    for (path, text) in [("server.js", APPENDER), ("data/own", "a"), ("data/page", "first")] {
+        project.write(path, text);
+    }
+    let site = Site::at(&project.deploy(&["--storage-path", "/app/data"]).ok());
+    assert_eq!([site.get("/data/own?b").await, site.get("/data/page").await], ["ab", "first"]);
+    assert_eq!(project.naru(&["exec", "--", "ls", "-A", "data"]).ok(), "own\npage\n");
+
+    project.write("data/own", "c");
+    project.write("data/page", "second");
+    project.deploy(&["--storage-path", "/app"]).ok();
+    assert_eq!([site.get("/data/own").await, site.get("/data/page").await], ["ab", "second"]);
+    assert_eq!(site.get("/notes?a").await, "a");
+}
+
+#[tokio::test]
 async fn a_go_server_has_its_files_but_not_its_sources_in_soak() {
     naru_test_needs::programs(&["go"]);
     let project = ServerProject::create("busybox");

@@ -20,3 +20,4 @@ mod strangers;
 mod team;
 mod torture;
 mod upgrade;
+mod usage;

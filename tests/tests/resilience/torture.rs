@@ -8,6 +8,7 @@
 
 mod applications;
 mod counter;
+mod objects;
 
 use std::{
     cell::Cell,

@@ -38,7 +38,7 @@ fn json(namespace: &Namespace, command: &str) -> Value {
 #[tokio::test]
 async fn a_version_that_traps_fails_unless_the_serving_one_does_and_a_rollback_skips_it() {
     let namespace = Namespace::create();
-    deploy(&namespace, &responds(500), "").ok();
+    deploy(&namespace, &responds(404), "").ok();
     let refusal = deploy(&namespace, TRAPS, "").refused();
     assert!(refusal.contains("GET /, has failed") && refusal.contains("unreachable"), "{refusal}");
     assert!(refusal.contains("version 1 serves instead"), "{refusal}");
@@ -63,6 +63,15 @@ async fn a_version_that_traps_fails_unless_the_serving_one_does_and_a_rollback_s
     .await;
     let rollback = namespace.naru(&["rollback", "shop"]);
     assert!(rollback.code == 0 && rollback.stderr.contains("to version 3"), "{rollback:?}");
+}
+
+#[test]
+fn a_version_that_responds_with_500_fails_unless_the_serving_one_does() {
+    let namespace = Namespace::create();
+    let refusal = deploy(&namespace, &responds(500), "").refused();
+    assert!(refusal.contains("GET /, has failed: the response has the status 500"), "{refusal}");
+    deploy(&namespace, &responds(500), "first-request = false").ok();
+    deploy(&namespace, &responds(500), "env.CHANGED = 'yes'").ok();
 }
 
 #[test]

@@ -68,6 +68,9 @@ async fn the_file_builds_configures_and_migrates_and_its_keys_leave_with_it() {
     );
     shop.write("sql/1.sql", "CREATE TABLE t AS SELECT 1 AS a");
     shop.write(".env", "export B=\"Hello there\" # note");
+    let error = shop.deploy(".", &["--dry-run"]).refused();
+    assert!(error.contains("is not built") && !shop.dir.join("shop.wasm").exists(), "{error}");
+    fs::copy(guest("spin5"), shop.dir.join("shop.wasm")).unwrap();
     let plan = shop.deploy(".", &["--secret", "C=hunter2", "--dry-run"]);
     assert!(plan.stdout.contains("kind: ConfigMap") && !plan.stderr.contains("hunter2"), "{plan:?}");
     assert!(!plan.ok().contains("hunter2"));

@@ -124,3 +124,20 @@ fn a_container_image_goes_from_an_archive_to_the_cluster_and_through_a_registry(
     let digests = digests();
     assert_eq!((digests.len(), &digests[0], &digests[1]), (3, &digests[1], &digests[2]));
 }
+
+#[test]
+fn a_build_goes_through_a_registry_with_its_settings() {
+    naru_test_needs::programs(&["docker-registry"]);
+    let cluster = Cluster::start();
+    let (registry, dir) = (Registry::start(cluster.temp_dir()), cluster.temp_dir().join("shop"));
+    std::fs::create_dir(&dir).unwrap();
+    std::fs::write(dir.join("index.html"), "Hello").unwrap();
+    std::fs::write(dir.join("naru.toml"), "hosts = ['pushed.localhost']").unwrap();
+    let image = format!("{}/team/site:v1", registry.address);
+    let address = cluster.naru(&["build", dir.to_str().unwrap(), "--push", &image]).ok();
+    std::fs::remove_dir_all(&dir).unwrap();
+    assert!(address.starts_with(&format!("oci://{image}@sha256:")), "{address}");
+    assert!(cluster.naru(&["deploy", address.trim()]).ok().starts_with("http://pushed.localhost"));
+    let refusal = cluster.naru(&["deploy", &image]).refused();
+    assert!(refusal.contains("put oci:// before its name"), "{refusal}");
+}

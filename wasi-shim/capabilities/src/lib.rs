@@ -1,4 +1,4 @@
-//! The capabilities that need no backend: arguments, files, sockets, HTTP, configuration, logging, traces, and
+//! The capabilities that need no backend: arguments, files, sockets, HTTP, configuration, logging, traces, rate limits, and
 //! wasmCloud's link names.
 //!
 //! Not here: key-value stores and blobs (`storage`), SQL and Redis (`databases`), older ABIs (`legacy`).
@@ -11,6 +11,7 @@ mod incoming;
 mod link_names;
 mod logging;
 mod otel;
+mod rate_limits;
 mod sockets;
 
 pub use arguments::Arguments;
@@ -21,4 +22,5 @@ pub use incoming::IncomingHttp;
 pub use link_names::LinkNames;
 pub use logging::Logging;
 pub use otel::OpenTelemetry;
+pub use rate_limits::RateLimits;
 pub use sockets::Sockets;

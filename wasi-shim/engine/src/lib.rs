@@ -34,11 +34,12 @@ pub use engine::{Engine, EngineSettings};
 pub use instance::{
     Application, AssetSource, BackendCall, Backpressure, CallLoop, CapabilityStates, ConnectDeadline,
     Connection, ConnectionAccount, ContainerContext, CountedConnection, Egress, Environment, FileOwner,
-    GRACE, Guest, HostDir, HttpBody, InputObserver, InstanceRequests, Limits, LogStream, LogWriter, Message,
-    Messages, Mount, MountError, NetworkError, NetworkNamespace, OpenDir, OpenMount, OutOfCpuTime,
-    PipeReader, PipeWriter, PodHost, PodNetwork, Program, Protocol, RequestEnd, RequestEvent, RequestLife,
-    RequestLives, RequestObserver, RequestScope, Stdin, Streams, SubscriptionError, Termination, WeighHandle,
-    create_socket, create_socket_and_wait, data_service, failure_of, source_address, store_access,
+    GRACE, Guest, HANDSHAKE_MARKER, HostDir, HttpBody, InputObserver, InstanceRequests, Limits, LogStream,
+    LogWriter, Message, Messages, Mount, MountError, NetworkError, NetworkNamespace, OpenDir, OpenMount,
+    OutOfCpuTime, PipeReader, PipeWriter, PodHost, PodNetwork, Program, Protocol, RequestEnd, RequestEvent,
+    RequestLife, RequestLives, RequestObserver, RequestScope, Stdin, Streams, SubscriptionError, Termination,
+    WebSocketClient, WeighHandle, create_socket, create_socket_and_wait, data_service, failure_of,
+    source_address, store_access,
 };
 pub use instance_source::{InstanceSource, SocketInstance};
 pub use lease::Lease;

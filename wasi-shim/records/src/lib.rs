@@ -9,6 +9,7 @@ mod call_chain; // Finds loops of calls.
 mod call_context;
 mod client_header; // A request's client, behind a gateway.
 mod delivery; // Keeps clients from forging deliveries.
+mod encodings;
 mod failure_response;
 mod grpc;
 mod record;
@@ -22,6 +23,7 @@ pub use call_chain::{CALL_CHAIN, CallChain};
 pub use call_context::CallContext;
 pub use client_header::{CLIENT_HEADER, set_client_header, take_client_header};
 pub use delivery::{DELIVERY_TOKEN, is_reserved_path};
+pub use encodings::{accepts_gzip, header_items};
 pub use failure_response::{
     FIRST_REQUEST_AGENT, GUEST_FAILED, REQUEST_ID, SERVICE_FAILED, failure_line, failure_response,
 };

@@ -51,6 +51,8 @@ pub struct ContainerSettings {
     /// The application whose queues guests send to: `mail` then means the Queue `shop.mail`. With `None`, guests use the
     /// names of the namespace's Queues.
     pub queue_owner: Option<String>,
+    /// Further Queues of the namespace, by the names to which guests send. These names take precedence.
+    pub send_to: BTreeMap<String, String>,
     pub requests: RequestLimits,
     /// The static files that the host serves. With them, a container needs no component.
     pub assets: Option<AssetSettings>,

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
-use naru_application::{ApplicationSpec, Exposure};
+use naru_application::{Address, ApplicationSpec, Exposure};
 use naru_project::Plan;
 
 use crate::{application::api::ApplicationApi, output};
@@ -19,7 +19,8 @@ pub async fn check(
     let is_public = spec.expose.unwrap_or_default() == Exposure::Public;
     let Some(project) = project.filter(|project| is_public && project.is_django()) else { return Ok(()) };
     let has_own_server = !project.has_dockerfile() && spec.version.args.is_empty();
-    let is_local = has_own_server && spec.hosts.iter().all(|host| host.ends_with(".localhost"));
+    let is_local =
+        has_own_server && spec.hosts.iter().all(|entry| Address::new(entry).host.ends_with(".localhost"));
     // The values of earlier secrets are not read, and any variable may come from other Secrets or a patch.
     let (stored, has_unseen) =
         (api.secret_names().await?, !spec.secrets.is_empty() || spec.version.pod_template_patch.is_some());

@@ -15,8 +15,8 @@ use super::{
     User,
     revocation::is_node_of_another_host,
     tokens::{
-        AuthenticatedToken, OidcSettings, Providers, TokenError, TokenFile, TokenIssuer, TokenReviewSettings,
-        TokenReviews, bootstrap_user, jwt::Token,
+        AuthenticatedToken, LentToken, LentTokens, OidcSettings, Providers, TokenError, TokenFile,
+        TokenIssuer, TokenReviewSettings, TokenReviews, bootstrap_user, jwt::Token,
     },
 };
 use crate::notes::Notes;
@@ -54,6 +54,7 @@ pub struct Authenticator {
     providers: Arc<Providers>,
     reviews: Option<TokenReviews>,
     issuer: Arc<TokenIssuer>,
+    lent: LentTokens,
     /// Digests of tokens whose signature has been verified. The other checks are cheap and run on every request.
     signed: Mutex<HashSet<[u8; 32]>>,
 }
@@ -131,12 +132,18 @@ impl Authenticator {
             providers: Arc::new(providers),
             reviews: settings.reviews.as_ref().map(TokenReviews::open).transpose()?,
             issuer,
+            lent: LentTokens::default(),
             signed: Mutex::default(),
         })
     }
 
     pub fn issuer(&self) -> &Arc<TokenIssuer> {
         &self.issuer
+    }
+
+    /// A token that this server takes for `user`. It passes no TokenReview.
+    pub fn lend(&self, user: Arc<User>) -> LentToken {
+        self.lent.lend(user)
     }
 
     /// The identity providers, which have to be kept up to date.
@@ -168,6 +175,9 @@ impl Authenticator {
             let anonymous = anonymous.filter(|anonymous| anonymous.is_for(path));
             return anonymous.map(|anonymous| anonymous.user.clone()).ok_or(Unauthenticated);
         };
+        if let Some(user) = self.lent.user(&token) {
+            return Ok(user);
+        }
         let audiences = self.issuer.api_audiences();
         match Box::pin(self.authenticate_token(&token, &audiences, store)).await {
             Ok(accepted) => Ok(Arc::new(accepted.user)),

@@ -36,7 +36,7 @@ pub use chain::{AuthorizationDecision, Decision};
 use naru_model::ApiError;
 use naru_store::Store;
 pub use tokens::{
-    Binding, JoinAttempt, JoinPurpose, JoinToken, LAST_USED, OidcSettings, ParseJoinPurposeError,
+    Binding, JoinAttempt, JoinPurpose, JoinToken, LAST_USED, LentToken, OidcSettings, ParseJoinPurposeError,
     ParseJoinTokenError, QUEUE_AUDIENCE, Reference, SignedToken, StoredToken, TokenError, TokenIssuer,
     TokenReviewSettings, TokenSpec, TokenUse, TokenUsedError, TokenUses, bootstrap_expiration,
     bootstrap_secret_key, bound_to_pod,

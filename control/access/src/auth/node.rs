@@ -61,7 +61,7 @@ pub fn decide(store: Option<&Store>, user: &User, attributes: &Attributes<'_>) -
                 let is_needed = is_named_by_a_pod(&view, node, attributes)
                     || if attributes.resource == "secrets" {
                         is_named_by_a_volume(&view, node, attributes)
-                            || is_certificate_of_a_gateway(&view, attributes)
+                            || is_secret_of_a_gateway(&view, attributes)
                     } else {
                         // Every node serves DNS.
                         (attributes.namespace, attributes.name) == ("kube-system", "kube-dns")
@@ -272,8 +272,8 @@ fn routes<T: DeserializeOwned + Send + Sync + 'static>(
     entries.filter_map(|entry| entry.brief().ok()).collect()
 }
 
-/// Whether the Secret is a gateway's certificate. Gateways run on every node.
-fn is_certificate_of_a_gateway(view: &Snapshot, attributes: &Attributes<'_>) -> bool {
+/// Whether the Secret has a gateway's certificate, or the passwords of a login. Gateways run on every node.
+fn is_secret_of_a_gateway(view: &Snapshot, attributes: &Attributes<'_>) -> bool {
     let objects = Objects {
         gateway_classes: all(view, "gatewayclasses"),
         gateways: all(view, "gateways"),
@@ -291,7 +291,9 @@ fn is_certificate_of_a_gateway(view: &Snapshot, attributes: &Attributes<'_>) -> 
             .collect(),
         ..Objects::default()
     };
-    naru_routing::is_certificate(&objects, &ObjectKey::new(attributes.namespace, attributes.name))
+    let secret = ObjectKey::new(attributes.namespace, attributes.name);
+    naru_routing::is_certificate(&objects, &secret)
+        || naru_routing::password_secrets(&objects).contains(&secret)
 }
 
 fn is_claimed_by_a_pod(view: &Snapshot, node: &str, claim: &ObjectReference) -> bool {

@@ -5,21 +5,20 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::networking::v1::IngressClass;
-use naru_application::{Application, Exposure, names::ApplicationName};
+use naru_application::{Address, Addresses, Application, names::ApplicationName, route};
 use naru_model::Object as _;
-use naru_routing::{
-    GATEWAY_GROUP, HttpMatch, HttpRoute, HttpRule, ParentReference, default_gateway, entrance::Entrance,
-};
+use naru_routing::{GATEWAY_GROUP, HttpRoute, ParentReference, default_gateway, entrance::Entrance};
 use naru_store::{Key, Scope, Snapshot};
 
 /// An Application's route before and after a write that changes its hosts.
 pub(super) struct RouteChange {
     pub old: Option<HttpRoute>,
     pub new: HttpRoute,
+    gained: Vec<Address>,
 }
 
 impl RouteChange {
-    /// `None` if the application gains no host.
+    /// `None` if the application gains no address.
     pub fn new(
         view: &Snapshot,
         classes: &[Arc<IngressClass>],
@@ -30,39 +29,38 @@ impl RouteChange {
         let stored = view.get(&Key::new(&resource(), new.namespace(), new.name()));
         let stored = stored.and_then(|entry| entry.brief::<HttpRoute>().ok());
         // An Application that is created again adopts its route.
-        let known = match old {
-            Some(old) => hosts(&entrance, old),
-            None => stored.as_ref().map(|route| route.spec.hostnames.clone()).unwrap_or_default(),
+        let (old, wanted) = (old.map(|old| addresses(&entrance, old)), addresses(&entrance, new));
+        let is_known = |address: &&Address| match &old {
+            Some(old) => old.all().any(|known| known == *address),
+            None => stored.as_ref().is_some_and(|route| route::has_address(route, address)),
         };
-        let wanted = hosts(&entrance, new);
-        if wanted.iter().all(|host| known.contains(host)) {
+        let gained: Vec<_> = wanted.all().filter(|address| !is_known(address)).cloned().collect();
+        if gained.is_empty() {
             return None;
         }
+        let known = old
+            .map(|old| old.hosts())
+            .or_else(|| Some(stored.as_ref()?.spec.hostnames.clone()))
+            .unwrap_or_default();
         let route = |hostnames: Vec<String>| {
             let mut route = blank_route(new, stored.as_deref());
             route.spec.hostnames = hostnames;
             route
         };
-        Some(Self { old: (!known.is_empty()).then(|| route(known)), new: route(wanted) })
+        Some(Self { old: (!known.is_empty()).then(|| route(known)), new: route(wanted.hosts()), gained })
     }
 
-    /// Fails if another route of the namespace has all paths of a gained host. One of the two would get no requests.
+    /// Fails if another route of the namespace has a gained address. One of the two would get no requests.
     pub fn check_rivals(&self, view: &Snapshot) -> Result<(), String> {
         let (namespace, name) = (&self.new.metadata.namespace, &self.new.metadata.name);
-        let is_gained = |host: &&String| {
-            self.new.spec.hostnames.contains(host)
-                && self.old.as_ref().is_none_or(|old| !old.spec.hostnames.contains(host))
-        };
         let resource = resource();
         for entry in view.range(&Scope::namespace(&resource, namespace), None) {
             let Ok(other) = entry.brief::<HttpRoute>() else { continue };
-            if let Some(host) = other.spec.hostnames.iter().find(is_gained)
-                && other.metadata.name != *name
-                && default_gateway::is_parent(&other.spec.parent_refs, namespace)
-                && other.spec.rules.iter().any(has_all_paths)
+            if other.metadata.name != *name
+                && let Some(address) = self.gained.iter().find(|address| route::has_address(&other, address))
             {
                 return Err(format!(
-                    "the HTTPRoute {} has the host {host} already: choose another one with --host",
+                    "the HTTPRoute {} has the host {address} already: choose another host or path with --host",
                     other.metadata.name
                 ));
             }
@@ -75,14 +73,9 @@ fn resource() -> String {
     format!("httproutes.{GATEWAY_GROUP}")
 }
 
-fn hosts(entrance: &Entrance, application: &Application) -> Vec<String> {
-    if application.spec.expose.unwrap_or_default() != Exposure::Public {
-        Vec::new()
-    } else if application.spec.hosts.is_empty() {
-        vec![entrance.default_host(application.namespace(), application.name())]
-    } else {
-        application.spec.hosts.clone()
-    }
+fn addresses(entrance: &Entrance, application: &Application) -> Addresses {
+    let name = ApplicationName { namespace: application.namespace().into(), name: application.name().into() };
+    Addresses::new(&name, &application.spec, entrance)
 }
 
 /// The application's route without hosts and rules. It has the age and the annotations of the stored one.
@@ -104,15 +97,4 @@ fn blank_route(application: &Application, stored: Option<&HttpRoute>) -> HttpRou
         ..ParentReference::default()
     }];
     route
-}
-
-fn has_all_paths(rule: &HttpRule) -> bool {
-    let is_unconditional = |matcher: &HttpMatch| {
-        let is_root = matcher.path.as_ref().is_none_or(|path| {
-            path.r#type.as_deref().is_none_or(|kind| kind == "PathPrefix")
-                && path.value.as_deref().is_none_or(|value| value == "/")
-        });
-        is_root && matcher.method.is_none() && matcher.headers.is_empty() && matcher.query_params.is_empty()
-    };
-    rule.matches.is_empty() || rule.matches.iter().any(is_unconditional)
 }

@@ -86,6 +86,30 @@ pub(super) fn admit(authorizer: &Authorizer, write: &Write<'_>, new: &dyn AnyObj
     check_claim_size(write, &rights.application, new, old)
 }
 
+/// Refuses a field that the controller of an older member would drop.
+pub(super) fn check_members(store: &Store, call: &ApiCall<'_>, new: &dyn AnyObject) -> Result<(), ApiError> {
+    let Some(new) = new.get::<Application>().filter(|_| !call.user.is_own) else { return Ok(()) };
+    let mut errors = FieldErrors::default();
+    if new.spec.version.workerd.is_some() && !upgrade::has_reached(store, upgrade::WORKERD) {
+        errors
+            .invalid_whole(&Path::new("spec.workerd"), "not all servers can run workerd: upgrade them first");
+    }
+    let spec = &new.spec;
+    if !spec.version.send_to.is_empty() && !upgrade::has_reached(store, upgrade::SEND_TO) {
+        errors.invalid_whole(&Path::new("spec.sendTo"), "not all servers know sendTo: upgrade them first");
+    }
+    let has_rules = spec.hosts.iter().any(|host| host.contains('/'))
+        || !spec.redirect_hosts.is_empty()
+        || !spec.logins.is_empty()
+        || spec.compress.is_some();
+    if has_rules && !upgrade::has_reached(store, upgrade::FRONT_DOOR) {
+        let detail =
+            "not all servers know paths in hosts, redirectHosts, logins and compress: upgrade them first";
+        errors.invalid_whole(&Path::new("spec"), detail);
+    }
+    call.check(new.name(), errors)
+}
+
 /// The controller or the garbage collector deletes the application's objects.
 pub(super) fn admit_delete(
     authorizer: &Authorizer,

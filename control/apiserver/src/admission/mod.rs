@@ -227,6 +227,7 @@ impl Admission {
         let write =
             Write { call, subresource: preparation.subresource(), view: &view, old: preparation.old() };
         applications::admit(&self.authorizer, &write, object)?;
+        applications::check_members(store, call, object)?;
         chain::validate(&write, object)?;
         external_ips::admit(&self.authorizer, call, object, preparation.old())?;
         tenant_egress::admit(&view, &self.authorizer, call, object, preparation.old())?;

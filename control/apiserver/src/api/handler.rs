@@ -20,7 +20,7 @@ use super::{
     body::{Body, Payload},
     data,
     deadline::Deadline,
-    documents,
+    deployments, documents,
     encoding::{Encoding, compress},
     exchange::Exchange,
     form, health, images, impersonation, key_value, members,
@@ -264,6 +264,9 @@ async fn route(mut exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> {
         }
         ("naru", Some("v1"), Some(rest)) => {
             if let Some(path) = rest.strip_prefix("namespaces/") {
+                if let Some((namespace, name)) = path.split_once("/applications/") {
+                    return deployments::handle(exchange, namespace, name).boxed().await;
+                }
                 return images::handle_namespaced(exchange, path).boxed().await;
             }
         }

@@ -221,7 +221,7 @@ async fn import(exchange: Exchange<'_>, layers: UploadedLayers) -> Result<Respon
     Ok(json_response(StatusCode::OK, form::to_bytes(&response)))
 }
 
-fn explain(error: LibraryError) -> ApiError {
+pub(super) fn explain(error: LibraryError) -> ApiError {
     match error {
         LibraryError::NotFound(name) => ApiError::NotFound { resource: "images".into(), name },
         LibraryError::InvalidName { .. }

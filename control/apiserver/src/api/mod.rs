@@ -12,6 +12,7 @@ mod computed;
 mod connections;
 mod data; // The guests' databases, blobs and messages.
 mod deadline; // Time limits of requests.
+mod deployments; // Deploys an uploaded program.
 mod discovery;
 mod document_cache;
 mod documents; // Discovery and OpenAPI over HTTP.
@@ -60,6 +61,7 @@ mod tests;
 mod tokens; // Tokens of service accounts.
 mod traffic_metrics; // Requests to pods as metrics for autoscalers.
 mod unstored; // Entries for computed objects.
+mod usage; // What a tenant has used.
 mod volume_backups; // This member's backups, for the others.
 mod volumes; // Transfers of applications' volumes.
 mod watch;

@@ -11,6 +11,7 @@ use naru_model::{
     telemetry::{LIST_SECONDS, Workload},
     version::Build,
 };
+use naru_store::Store;
 use naru_tasks::Supervisor;
 use prometheus_client::registry::Registry as MetricsRegistry;
 use tokio_util::sync::CancellationToken;
@@ -22,6 +23,7 @@ use super::{
 };
 use crate::{
     deliveries::NodeConsumers,
+    deployer::Deployer,
     fairness::Fairness,
     images::ImageLibrary,
     node_client::NodeClient,
@@ -29,6 +31,7 @@ use crate::{
     registry::Registry,
     resource_metrics::ResourceMetrics,
     telemetry::NodeTelemetry,
+    usage::UsageCollector,
     volumes::{BackupPeers, NewerVolumeSearch, Volumes},
 };
 
@@ -41,6 +44,7 @@ pub struct ServerState {
     pub(super) backup: BackupSources,
     pub(super) key_value: Option<KeyValue>,
     pub(super) data: Option<Data>,
+    pub(super) deployer: Option<Arc<Deployer>>,
     pub(super) nodes: NodeClient,
     pub(super) volumes: Volumes,
     pub(super) resource_metrics: Arc<ResourceMetrics>,
@@ -94,6 +98,7 @@ impl ServerState {
             backup: BackupSources::default(),
             key_value: None,
             data: None,
+            deployer: None,
             nodes,
             resource_metrics: Arc::new(resource_metrics),
             traffic,
@@ -158,6 +163,12 @@ impl ServerState {
         Self { data: Some(data), ..self }
     }
 
+    /// Deploys uploaded programs.
+    #[must_use]
+    pub fn with_deployer(self, deployer: Deployer) -> Self {
+        Self { deployer: Some(Arc::new(deployer)), ..self }
+    }
+
     /// Sets the process's flags and their values, for `/flagz`.
     #[must_use]
     pub fn with_flags(self, flags: BTreeMap<String, String>) -> Self {
@@ -193,6 +204,11 @@ impl ServerState {
         let telemetry =
             NodeTelemetry { store: self.registry.store(), nodes: &self.nodes, shutdown: &self.shutdown };
         Box::pin(async move { telemetry.workloads(None, None, LIST_SECONDS).await })
+    }
+
+    /// The leader's task that records what tenants use. It writes to `store`.
+    pub fn usage_collector(&self, store: Store) -> UsageCollector {
+        UsageCollector { store, nodes: self.nodes.clone(), shutdown: self.shutdown.clone() }
     }
 
     /// The request counts of pods and Services, as reported by nodes.

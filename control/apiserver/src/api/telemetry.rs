@@ -12,7 +12,7 @@ use naru_model::{
 use naru_routing::ObjectKey;
 use serde_json::{Value, json};
 
-use super::{aggregated, body::Body, exchange::Exchange, form, query::Query, responses::unaudited};
+use super::{aggregated, body::Body, exchange::Exchange, form, query::Query, responses::unaudited, usage};
 use crate::telemetry::{Cursor, NodeTelemetry};
 
 const DEFAULT_LIMIT: usize = 100;
@@ -40,6 +40,9 @@ pub async fn handle(mut exchange: Exchange<'_>, path: &str) -> Result<Response<B
         }
         [VERSION, "namespaces", namespace, "routes", name] => {
             form::to_bytes(&telemetry.route_report(ObjectKey::new(namespace, name)).await)
+        }
+        [VERSION, "namespaces", namespace, "usage"] => {
+            usage::get(telemetry.store, namespace, query.text("sinceTime")).await?
         }
         _ => return Err(ApiError::NoSuchPath),
     };

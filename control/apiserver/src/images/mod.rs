@@ -22,4 +22,6 @@ pub use entry::{Layer, LibraryImage};
 pub use error::LibraryError;
 pub use layers::{MAX_LAYERS, UploadedLayers};
 pub use library::{FrozenImages, ImageCopies, ImageLibrary, Listing};
+pub(crate) use namespaced::UploadSlots;
+pub(crate) use upload::{Upload, UploadLimits};
 pub use verification::damaged_blobs;

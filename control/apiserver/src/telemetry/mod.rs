@@ -141,9 +141,7 @@ impl NodeTelemetry<'_> {
         let (mut unreachable, mut paths) = (Vec::new(), Vec::new());
         for node in self.store.snapshot().list::<Node>(&Scope::all("nodes")) {
             if is_node_ready(&node) {
-                let query = serde_json::to_string(&query(node.name())).expect("a query is plain data");
-                let path = format!("/telemetry?query={}", utf8_percent_encode(&query, NON_ALPHANUMERIC));
-                paths.push((node.name().to_owned(), path));
+                paths.push((node.name().to_owned(), query_path(&query(node.name()))));
             } else {
                 unreachable.push(node.name().to_owned());
             }
@@ -166,6 +164,12 @@ impl NodeTelemetry<'_> {
         unreachable.sort();
         unreachable
     }
+}
+
+/// The path at which an agent responds to `query`.
+pub fn query_path(query: &TelemetryQuery) -> String {
+    let query = serde_json::to_string(query).expect("a query is plain data");
+    format!("/telemetry?query={}", utf8_percent_encode(&query, NON_ALPHANUMERIC))
 }
 
 fn after_cursor(range: &EntryRange, cursor: &Cursor, node: &str) -> EntryRange {

@@ -13,7 +13,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::{Condition, Time},
 };
 use naru_application::{
-    Application, Deletion,
+    Application, DataLayout, Deletion,
     conditions::{PROGRESSING, READY},
     data_users::{CLAIM, DataUsers, SECRET, Workloads},
     deletion::{EXIT_TIMEOUT, StoredData, data_record, deletes_data, is_awaited, is_record},
@@ -251,17 +251,28 @@ impl<'a> Finalization<'a> {
                 let write = delete(entry).filter(|_| self.is_labelled(entry));
                 self.plan.then(write);
             }
-        } else if record(name.data_name()).is_none() {
+        } else if let Some(write) = self.data_record() {
             // A full quota must not prevent a deletion.
             let failure = self.view.last_failure;
             match failure.filter(|error| error.code() == 403 || self.view.lasting_failure.is_some()) {
                 Some(error) => {
                     self.warn(format!("a later `naru delete --data` will not find its data: {error}"));
                 }
-                None => self.plan.then([Write { is_remembered: true, ..Write::create(data_record(&name)) }]),
+                None => self.plan.then([Write { is_remembered: true, ..write }]),
             }
         }
         self.plan.then([remove_finalizer(self.application)]);
+    }
+
+    /// The write that makes the record of the data current, unless it is.
+    fn data_record(&self) -> Option<Write> {
+        let stored = self.view.cache.get::<ConfigMap>(&self.name.namespace, &self.name.data_name());
+        let layout = DataLayout::new(Some(self.application), stored.as_deref());
+        let wanted = data_record(&self.name, &layout);
+        let Some(stored) = stored else { return Some(Write::create(wanted)) };
+        let is_outdated = ApplicationName::of(&stored.metadata).as_ref() == Some(&self.name)
+            && DataLayout::new(None, Some(&stored)) != layout;
+        is_outdated.then(|| Write::update(ConfigMap { data: wanted.data, ..(*stored).clone() }))
     }
 
     /// Says in the condition `Ready` what the deletion waits for.

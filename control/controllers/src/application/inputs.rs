@@ -12,7 +12,7 @@ use k8s_openapi::{
     jiff::Timestamp,
 };
 use naru_application::{
-    Application, ApplicationSpec, Exposure, TemplateContext, VersionRecord,
+    Addresses, Application, ApplicationSpec, TemplateContext, VersionRecord,
     conditions::{PROGRESSING, READY, REFUSED, WRITE_FAILED},
     image,
     names::{ApplicationName, Track},
@@ -59,19 +59,11 @@ pub struct Inputs<'a> {
     pub lasting_error: Option<&'a ApiError>,
 }
 
-/// The cluster's entrance, and the application's hosts there. It has none unless it is public.
-pub fn public_hosts(
-    cache: &Cache,
-    name: &ApplicationName,
-    spec: &ApplicationSpec,
-) -> (Entrance, Vec<String>) {
+/// The cluster's entrance, and the application's addresses there.
+pub fn addresses(cache: &Cache, name: &ApplicationName, spec: &ApplicationSpec) -> (Entrance, Addresses) {
     let entrance = Entrance::of(&cache.list::<IngressClass>(None).collect::<Vec<_>>());
-    let hosts = match (spec.expose.unwrap_or_default(), &spec.hosts[..]) {
-        (Exposure::Public, []) => vec![entrance.default_host(&name.namespace, &name.name)],
-        (Exposure::Public, hosts) => hosts.to_vec(),
-        _ => Vec::new(),
-    };
-    (entrance, hosts)
+    let addresses = Addresses::new(name, spec, &entrance);
+    (entrance, addresses)
 }
 
 impl NotReady {
@@ -95,7 +87,7 @@ impl<'a> Inputs<'a> {
         let namespace_entry = cache.entry(&key_of::<Namespace>("", namespace));
         let ranges = cache.list::<LimitRange>(Some(namespace)).filter_map(|range| range.spec.clone());
         let values = secrets.own.iter().flat_map(|secret| secret.data.iter().flatten());
-        let (_, hosts) = public_hosts(cache, &name, spec);
+        let hosts = addresses(cache, &name, spec).1.hosts();
         let context = TemplateContext {
             secret_keys: values.map(|(key, _)| key.clone()).collect(),
             named_secret_keys: naru_application::secrets::sources(secrets.named.iter().map(Arc::as_ref)),

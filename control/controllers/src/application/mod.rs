@@ -13,6 +13,7 @@ mod canary; // The canary's share, and its removal.
 mod cleanup; // Secrets and ConfigMaps.
 mod concerns;
 mod deletion; // The finalizer.
+mod earlier_requests; // Templates from before idle pods had smaller requests.
 mod failing_versions; // Versions that were ready, but failed their requests.
 mod first_request;
 mod guest_data; // Requests to the guests' stores.

@@ -280,7 +280,7 @@ impl Decisions<'_> {
         let inputs = self.inputs;
         if let Some(target) = history::target(&self.status, inputs.spec, track)
             && target.record.image_digest.is_none()
-            && let Ok(template) = inputs.target_template(&target)
+            && let Ok(template) = workload::template(inputs, &target)
             && image::named_digest(&template).is_none()
             && let Some(rollout) = workload::rollout_of(inputs, track, &template)
         {
@@ -310,7 +310,7 @@ impl Decisions<'_> {
         let (inputs, attempt) = (self.inputs, readiness::attempt(trial));
         let failed =
             |message: String| RolloutState::Failed(PodFailure { message, log: None, is_refusal: true });
-        let template = match inputs.target_template(trial) {
+        let template = match workload::template(inputs, trial) {
             Ok(template) => template,
             Err(error) => return failed(shortened(&error)),
         };
@@ -337,7 +337,7 @@ impl Decisions<'_> {
         let serving = self.serving_version(target.track).unwrap_or(&record.version);
         let service = workload::service_write(inputs, target.track, serving, canary_percent);
         self.writes.extend(service);
-        match inputs.target_template(target) {
+        match workload::template(inputs, target) {
             Ok(template) => {
                 match workload::deployment_write(inputs, target, &template) {
                     Some(write) => self.writes.push(write),

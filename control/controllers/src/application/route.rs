@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use naru_application::route;
+use naru_application::{Addresses, route};
 use naru_model::{Delete, owner::controller_reference};
 use naru_routing::{
     Gateway, HttpRoute, default_gateway,
@@ -11,7 +11,7 @@ use naru_routing::{
 use naru_store::{Entry, Key};
 use serde_json::{Value, json};
 
-use super::inputs::{Inputs, NotReady, public_hosts};
+use super::inputs::{Inputs, NotReady, addresses};
 use crate::framework::{Action, Write, controller_of};
 
 pub const ROUTES: &str = "httproutes.gateway.networking.k8s.io";
@@ -23,15 +23,23 @@ pub struct Route<'a> {
     entrance: Entrance,
     entry: Option<&'a Arc<Entry>>,
     live: Option<Value>,
+    addresses: Addresses,
     /// Empty unless the application is public.
     pub hosts: Vec<String>,
 }
 
 impl<'a> Route<'a> {
     pub fn new(inputs: &'a Inputs<'a>) -> Self {
-        let (entrance, hosts) = public_hosts(inputs.cache, &inputs.name, inputs.spec);
+        let (entrance, addresses) = addresses(inputs.cache, &inputs.name, inputs.spec);
         let entry = inputs.entry(&key(inputs));
-        Self { inputs, entrance, entry, live: entry.and_then(|entry| parsed(entry)), hosts }
+        Self {
+            inputs,
+            entrance,
+            entry,
+            live: entry.and_then(|entry| parsed(entry)),
+            hosts: addresses.hosts(),
+            addresses,
+        }
     }
 
     /// The canary's share in the live route.
@@ -44,7 +52,9 @@ impl<'a> Route<'a> {
         let gateway =
             self.inputs.cache.entry(&Key::new(GATEWAYS, default_gateway::NAMESPACE, default_gateway::NAME));
         let gateway = gateway.and_then(|gateway| gateway.brief::<Gateway>().ok());
-        entrance::url(&self.entrance, gateway.as_deref(), self.hosts.first()?, has_certificate)
+        let first = self.addresses.served.first()?;
+        let origin = entrance::url(&self.entrance, gateway.as_deref(), &first.host, has_certificate)?;
+        Some(origin + first.path.trim_end_matches('/'))
     }
 
     /// The write that gives the route its hosts and `canary_percent`, and the reason for which it has no effect yet.
@@ -56,22 +66,28 @@ impl<'a> Route<'a> {
             });
             return (deletion, None);
         }
-        let live_hosts = self.live.as_ref().map(route::hosts).unwrap_or_default();
-        if let Some(taken) = self.taken_host(&live_hosts) {
+        let inputs = self.inputs;
+        if let Some(taken) = self.taken_address() {
             // The shares must still follow the canary.
-            let write = if live_hosts.is_empty() { None } else { self.write(&live_hosts, canary_percent) };
-            return (write, Some(taken));
+            let wanted = self.live.clone().map(|live| route::with_shares(&inputs.name, canary_percent, live));
+            return (wanted.and_then(|wanted| self.write(wanted)), Some(taken));
         }
-        match self.write(&self.hosts, canary_percent) {
-            Some(write) => (Some(write), Some(waiting())),
-            None => (None, self.rejection()),
+        let wanted =
+            route::manifest(&inputs.name, inputs.spec, &self.addresses, canary_percent, self.live.as_ref());
+        let bypass = (!inputs.spec.logins.is_empty() && route::has_added_rules(&inputs.name, &wanted)).then(|| {
+            NotReady::refused(format!(
+                "a rule that was added to the HTTPRoute {} leads to the application without its login: remove it",
+                inputs.name.name
+            ))
+        });
+        match self.write(wanted) {
+            Some(write) => (Some(write), bypass.or_else(|| Some(waiting()))),
+            None => (None, bypass.or_else(|| self.rejection())),
         }
     }
 
-    fn write(&self, hosts: &[String], canary_percent: Option<i32>) -> Option<Write> {
+    fn write(&self, mut wanted: Value) -> Option<Write> {
         let inputs = self.inputs;
-        let mut wanted =
-            route::manifest(&inputs.name, inputs.spec, hosts, canary_percent, self.live.as_ref());
         if self.entry.is_none_or(|entry| controller_of(&entry.meta).is_none()) {
             let mut owners = self.entry.map(|entry| entry.meta.owner_references.to_vec()).unwrap_or_default();
             owners.push(controller_reference(inputs.application));
@@ -90,20 +106,21 @@ impl<'a> Route<'a> {
         })
     }
 
-    /// A refusal if another route of the namespace takes all requests for a host that this one does not have yet. One of
-    /// the two would get none. The API refuses the hosts of other namespaces.
-    fn taken_host(&self, live_hosts: &[String]) -> Option<NotReady> {
+    /// A refusal if another route of the namespace has an address that this one does not have yet. One of the two would get
+    /// no requests. The API refuses the hosts of other namespaces.
+    fn taken_address(&self) -> Option<NotReady> {
         let (name, cache) = (&self.inputs.name, self.inputs.cache);
-        let new = self.hosts.iter().filter(|host| !live_hosts.contains(host));
-        let rivals = new
-            .flat_map(|host| cache.routes_with_host(&name.namespace, host).map(move |other| (host, other)));
-        rivals.filter(|(_, other)| other.key.name() != name.name).find_map(|(host, other)| {
-            route::is_catch_all(&parsed(other)?).then(|| {
-                let other = other.key.name();
-                NotReady::refused(format!(
-                    "the HTTPRoute {other} has the host {host} already: choose another one"
-                ))
-            })
+        let has = |entry: &Entry, address| {
+            entry.brief::<HttpRoute>().is_ok_and(|route| route::has_address(&route, address))
+        };
+        let mut new =
+            self.addresses.all().filter(|address| !self.entry.is_some_and(|own| has(own, *address)));
+        new.find_map(|address| {
+            let mut others = cache.routes_with_host(&name.namespace, &address.host);
+            let other = others.find(|other| other.key.name() != name.name && has(other, address))?.key.name();
+            Some(NotReady::refused(format!(
+                "the HTTPRoute {other} has the host {address} already: choose another one"
+            )))
         })
     }
 
@@ -113,6 +130,11 @@ impl<'a> Route<'a> {
             return Some(waiting());
         };
         let conditions = live.status.parents.iter().flat_map(|parent| &parent.conditions);
+        let mut current =
+            conditions.clone().filter(|found| found.observed_generation == live.metadata.generation);
+        if let Some(found) = current.find(|found| found.reason == naru_routing::INVALID_LOGIN) {
+            return Some(NotReady::refused(format!("its login admits nobody: {}", found.message)));
+        }
         let accepted: Vec<_> = conditions
             .filter(|found| {
                 found.r#type == "Accepted" && found.observed_generation == live.metadata.generation

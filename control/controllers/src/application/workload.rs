@@ -14,7 +14,7 @@ use naru_model::{Object as _, telemetry::APPLICATION_VERSION};
 use serde_json::json;
 
 use super::{
-    autoscaling, first_request,
+    autoscaling, earlier_requests, first_request,
     history::Target,
     inputs::Inputs,
     rollout::{Rollout, RolloutState, is_observed},
@@ -31,6 +31,21 @@ pub const RETIRED_AT: &str = "deploy.naru.dev/retired-at";
 /// the template as it was sent. Webhooks may have changed that, and writing it again would not undo their changes.
 const WRITTEN: &str = "deploy.naru.dev/template";
 
+/// The pod template that the target's Deployment must have.
+///
+/// One that differs only by the requests of an earlier release stays, so that an upgrade of Naru replaces no pod. The next
+/// change of the version or its secrets brings the present requests.
+pub fn template(inputs: &Inputs<'_>, target: &Target) -> Result<PodTemplateSpec, String> {
+    let template = inputs.target_template(target)?;
+    // A new version may differ from the last one in nothing but its requests.
+    let live = inputs.deployment(target.track).filter(|live| !target.is_trial || has_version(live, target));
+    let earlier = live.and_then(|live| {
+        let earlier = earlier_requests::restore(&template)?;
+        (!has_template(&live, &template) && has_template(&live, &earlier)).then_some(earlier)
+    });
+    Ok(earlier.unwrap_or(template))
+}
+
 /// The rollout of the track's Deployment, if that has `template` and is not stopped.
 pub fn rollout_of<'a>(
     inputs: &'a Inputs<'a>,
@@ -46,12 +61,10 @@ pub fn rollout_of<'a>(
 /// Whether the track's Deployment runs the version `serving`, and has outdated pods whose replacement has not failed. False
 /// with files in a claim, where any change of the template stops the old pod at once.
 pub fn is_replacing_pods(inputs: &Inputs<'_>, serving: &Target, plan: &mut Plan) -> bool {
-    let (Some(live), Ok(template)) = (inputs.deployment(serving.track), inputs.target_template(serving))
-    else {
+    let (Some(live), Ok(template)) = (inputs.deployment(serving.track), template(inputs, serving)) else {
         return false;
     };
-    let number = live.metadata.annotations.as_ref().and_then(|all| all.get(APPLICATION_VERSION));
-    if number != Some(&serving.record.number.to_string())
+    if !has_version(&live, serving)
         || live.status.as_ref().and_then(|status| status.ready_replicas) < Some(1)
         || template.spec.as_ref().is_some_and(|pod| claim::is_exclusive(&inputs.name, pod))
     {
@@ -156,6 +169,11 @@ pub fn claim_write(inputs: &Inputs<'_>) -> Option<Write> {
         let patch = json!({ "metadata": { "uid": live.uid(), "annotations": annotations } });
         Write::merge_patch(inputs.key::<PersistentVolumeClaim>(live.name()), "", patch)
     })
+}
+
+fn has_version(live: &Deployment, target: &Target) -> bool {
+    let number = live.metadata.annotations.as_ref().and_then(|all| all.get(APPLICATION_VERSION));
+    number == Some(&target.record.number.to_string())
 }
 
 fn has_template(live: &Deployment, template: &PodTemplateSpec) -> bool {

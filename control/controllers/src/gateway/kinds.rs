@@ -14,7 +14,7 @@ use crate::framework::{Cache, Write};
 const KINDS: &str = include_str!("kinds.yaml");
 /// The revision of these definitions. Stored ones with a lower revision are replaced. Those with a higher one stay,
 /// because an older schema would drop fields of users' objects.
-pub(super) const REVISION: u32 = 1;
+pub(super) const REVISION: u32 = 2;
 const NAMES: [&str; 10] = [
     "gatewayclasses",
     "gateways",

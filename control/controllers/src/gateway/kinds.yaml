@@ -308,7 +308,7 @@ requestMirror: &requestMirror
 extensionRef: &extensionRef
   type: object
   required: [group, kind, name]
-  description: "A filter of another API. Naru knows none."
+  description: "A Secret whose key auth has the users of a login, as htpasswd writes them."
   properties: { group: *group, kind: *kind, name: *name }
 repeatedFilters: &repeatedFilters
   message: "only RequestMirror and ExtensionRef filters can be repeated"
@@ -336,12 +336,33 @@ httpFilters: &httpFilters
           && has(self.requestRedirect) == (self.type == 'RequestRedirect')
           && has(self.urlRewrite) == (self.type == 'URLRewrite')
           && has(self.cors) == (self.type == 'CORS')
+          && has(self.externalAuth) == (self.type == 'ExternalAuth')
     properties:
-      type: { type: string, enum: [RequestHeaderModifier, ResponseHeaderModifier, RequestMirror, RequestRedirect, URLRewrite, CORS, ExtensionRef] }
+      type: { type: string, enum: [RequestHeaderModifier, ResponseHeaderModifier, RequestMirror, RequestRedirect, URLRewrite, CORS, ExternalAuth, ExtensionRef] }
       requestHeaderModifier: *headerModifier
       responseHeaderModifier: *headerModifier
       requestMirror: *requestMirror
       extensionRef: *extensionRef
+      externalAuth:
+        type: object
+        required: [protocol, backendRef]
+        description: "Another service says whether a request may pass. This is from the experimental channel."
+        properties:
+          protocol: { type: string, enum: [HTTP] }
+          backendRef:
+            type: object
+            required: [name]
+            x-kubernetes-validations: *backendRules
+            properties: { group: *backendGroup, kind: *backendKind, namespace: *namespace, name: *name, port: *port }
+          http:
+            type: object
+            properties:
+              path: { type: string, maxLength: 1024, pattern: '^([-A-Za-z0-9/._~!$&''()*+,;=:@]|%[0-9a-fA-F]{2})+$', description: "It is put before the request's path." }
+              allowedHeaders: { type: array, maxItems: 64, x-kubernetes-list-type: set, items: *headerName, description: "The request's headers that the service gets, beside Host and Authorization." }
+              allowedResponseHeaders: { type: array, maxItems: 64, x-kubernetes-list-type: set, items: *headerName, description: "The headers of its response that the backend gets." }
+          forwardBody:
+            type: object
+            properties: { maxSize: { type: integer, format: int32, minimum: 0, maximum: 0, description: "Naru forwards no bodies." } }
       requestRedirect:
         type: object
         description: "Clients are sent elsewhere."

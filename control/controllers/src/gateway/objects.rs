@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret, Service};
-use naru_routing::{Cluster, GATEWAY_GROUP, ObjectKey, Objects, read_certificate};
+use naru_routing::{Cluster, GATEWAY_GROUP, ObjectKey, Objects, Passwords, PasswordsError, read_certificate};
 use serde::{Deserialize, Deserializer, de::DeserializeOwned};
 
 use crate::framework::{Cache, key_of};
@@ -64,6 +64,11 @@ impl Cluster for CachedCluster<'_> {
         let checked = secret.brief::<Checked>().map_err(|error| error.to_string());
         let problem = checked.map_or_else(Some, |checked| checked.problem.clone());
         problem.map(|problem| format!("the Secret {key}: {problem}"))
+    }
+
+    fn passwords(&self, key: &ObjectKey) -> Result<Passwords, PasswordsError> {
+        let secret = self.0.get::<Secret>(&key.namespace, &key.name).ok_or(PasswordsError::NoSecret)?;
+        Passwords::from_secret(&secret)
     }
 
     fn ca_certs(&self, key: &ObjectKey) -> Option<String> {

@@ -66,7 +66,7 @@ async fn the_definitions_refuse_what_the_specification_forbids() {
 fn changed_definitions_have_a_new_revision() {
     let digest = hex::encode(&Sha256::digest(include_str!("kinds.yaml"))[..4]);
     let advice = "raise the revision, so that existing clusters get the change, and update this test";
-    assert_eq!((kinds::REVISION, digest.as_str()), (1, "0d516beb"), "{advice}");
+    assert_eq!((kinds::REVISION, digest.as_str()), (2, "2bbd6f17"), "{advice}");
 }
 
 /// A cluster with a node, and with a Gateway of this name in the namespace `shop`.

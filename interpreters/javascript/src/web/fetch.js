@@ -7,6 +7,7 @@ import { decodeLatin1, encodeLatin1 } from "../bytes.js";
 import { IncomingBody, OutgoingBody, fromFields, networkError, toFields } from "../http.js";
 import { currentTask, hostCall } from "../tasks.js";
 import { partialModule } from "../unsupported.js";
+import { MARKER, OutgoingSocket } from "../upgrade.js";
 import { takeBody } from "./body.js";
 import { decodeContent } from "./content-encoding.js";
 import { Request, fetchSignal } from "./request.js";
@@ -28,11 +29,13 @@ const BINDINGS = new Map([
   ["queue", "the binding of the queue, such as env.MAIL.send(body)"],
 ]);
 
+const isHandshake = (request) => /websocket/i.test(request.headers.get("upgrade"));
+
 export async function fetch(input, init) {
   const request = new Request(input, init);
   const url = new URL(request.url);
   if (url.protocol === "data:") return dataResponse(url);
-  if (/websocket/i.test(request.headers.get("upgrade"))) throw outgoingUnsupported("fetch with the header Upgrade");
+  if (isHandshake(request)) throw outgoingUnsupported("fetch with the header Upgrade");
   if (INTERNAL_HOST.test(url.hostname)) {
     const binding = BINDINGS.get(url.hostname.split(".")[0]) ?? "a binding in env";
     throw new TypeError(`fetch cannot reach ${url.hostname}: use ${binding}`);
@@ -49,10 +52,29 @@ function dataResponse({ pathname, search }) {
   return new Response(base64 ? encodeLatin1(atob(decodeLatin1(bytes))) : bytes, { headers });
 }
 
-/** `fetch` for the bindings in `env`, which also reaches the internal hosts. */
+/** `fetch` for the bindings in `env`, which also reaches the internal hosts, and opens WebSockets. */
 export async function fetchInternal(input, init) {
   const request = new Request(input, init);
-  return follow(request, new URL(request.url), fetchSignal(request));
+  return (isHandshake(request) ? openSocket : follow)(request, new URL(request.url), fetchSignal(request));
+}
+
+/** As on workerd, a handshake is a GET without a body, whatever `request` has. The bindings follow its redirects. */
+async function openSocket({ headers }, url, signal) {
+  checkDestination(url, signal);
+  adaptHeaders(headers, false);
+  headers.set(MARKER, "websocket");
+  const fields = toFields(headers, undefined);
+  const socket = new OutgoingSocket();
+  let webSocket;
+  try {
+    const incoming = await transmit("GET", url, fields, socket.body, signal);
+    const { head, body } = readResponse(incoming, url);
+    if (head.status !== 101) return toResponse(head, body, "GET", signal);
+    webSocket = socket.open(incoming, signal);
+    return fetchedResponse({ ...head, webSocket }, null);
+  } finally {
+    if (!webSocket) socket.discard();
+  }
 }
 
 /** Sends `request` to `url`, and follows its redirects. With `encoded`, the response keeps its `content-encoding`. */
@@ -64,19 +86,12 @@ async function follow(request, url, signal, encoded = false) {
   if (request.cache === "no-store" || request.cache === "no-cache") {
     for (const name of ["cache-control", "pragma"]) if (!headers.has(name)) headers.set(name, "no-cache");
   }
-  // Cloudflare refuses requests with this header, which each incoming request has.
-  headers.delete("cf-connecting-ip");
-  // A proxy passes on the header of its client, which may name encodings that are slow or impossible to unpack here.
-  if (!encoded && /\b(?:br|zstd)\b/.test(headers.get("accept-encoding"))) headers.set("accept-encoding", "gzip");
+  adaptHeaders(headers, encoded);
   for (let redirects = 0; ; redirects++) {
-    const incoming = await send(method, url, headers, source, signal);
-    const fields = incoming.getHeaders();
-    const status = incoming.getStatusCode();
-    const head = { status, statusText: STATUS_CODES[status], headers: fromFields(fields), encoded };
-    const body = new IncomingBody(types.Response, incoming, fields);
+    const { head, body } = readResponse(await send(method, url, headers, source, signal), url);
     const location = REDIRECT_STATUSES.includes(head.status) ? head.headers.get("location") : null;
     if (location === null || request.redirect === "manual") {
-      return toResponse({ ...head, url: url.href.split("#")[0], redirected: redirects > 0 }, body, method, signal);
+      return toResponse({ ...head, encoded, redirected: redirects > 0 }, body, method, signal);
     }
     body.cancel();
     if (request.redirect === "error") throw new TypeError(`${url.origin} has responded with a redirect`);
@@ -96,17 +111,34 @@ async function follow(request, url, signal, encoded = false) {
   }
 }
 
-function send(method, url, headers, source, signal) {
+function adaptHeaders(headers, encoded) {
+  headers.delete(MARKER);
+  // Cloudflare refuses requests with this header, which each incoming request has.
+  headers.delete("cf-connecting-ip");
+  // A proxy passes on the header of its client, which may name encodings that are slow or impossible to unpack here.
+  if (!encoded && /\b(?:br|zstd)\b/.test(headers.get("accept-encoding"))) headers.set("accept-encoding", "gzip");
+}
+
+function checkDestination(url, signal) {
   signal.throwIfAborted();
   if (url.protocol !== "http:" && url.protocol !== "https:") throw new TypeError(`cannot fetch a ${url.protocol} URL`);
   if (url.username || url.password) throw new TypeError("the URL of a request cannot have credentials");
+}
+
+function send(method, url, headers, source, signal) {
+  checkDestination(url, signal);
   const isEmptyUpload = source === null && method !== "GET" && method !== "HEAD";
   const fields = toFields(headers, isEmptyUpload ? 0 : source?.length);
   const body = new OutgoingBody(source);
+  return transmit(method, url, fields, body, signal, () => body.send());
+}
+
+/** Resolves to the host's response. A failure of `upload`, which writes the body, fails the call. */
+function transmit(method, url, fields, body, signal, upload = undefined) {
   const [outgoing, transmission] = types.Request.new(fields, body.contents, body.trailers, undefined);
   transmission.drop();
   return new Promise((resolve, reject) => {
-    body.send().catch(reject);
+    upload?.().catch(reject);
     outgoing.setMethod(
       STANDARD_METHODS.includes(method) ? { tag: method.toLowerCase() } : { tag: "other", val: method },
     );
@@ -128,6 +160,14 @@ function send(method, url, headers, source, signal) {
     signal.addEventListener("abort", abort);
     call.then(resolve, fail).finally(() => signal.removeEventListener("abort", abort));
   });
+}
+
+function readResponse(incoming, url) {
+  const fields = incoming.getHeaders();
+  const status = incoming.getStatusCode();
+  const [address] = url.href.split("#");
+  const head = { status, statusText: STATUS_CODES[status], headers: fromFields(fields), url: address, redirected: false };
+  return { head, body: new IncomingBody(types.Response, incoming, fields) };
 }
 
 function toResponse(head, body, method, signal) {

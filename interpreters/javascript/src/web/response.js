@@ -24,7 +24,7 @@ export class Response extends Body {
 
   static {
     isEncoded = (response) => response.#isEncoded;
-    fetchedResponse = ({ status, statusText = "", headers, url, redirected, encoded = false }, source) => {
+    fetchedResponse = ({ status, statusText = "", headers, url, redirected, encoded = false, webSocket = null }, source) => {
       const response = new Response();
       response.#status = status;
       response.#statusText = statusText;
@@ -32,6 +32,7 @@ export class Response extends Body {
       response.#url = url;
       response.#isRedirected = redirected;
       response.#isEncoded = encoded;
+      response.#webSocket = webSocket;
       setSource(response, source);
       return response;
     };

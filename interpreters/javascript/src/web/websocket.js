@@ -1,6 +1,7 @@
 // `WebSocket` and `WebSocketPair`, as on workerd: https://developers.cloudflare.com/workers/runtime-apis/websockets/.
 //
 // The application accepts one end of a pair, and returns the other in a response. ../upgrade.js connects that to the host.
+// The end that a service binding returns can be accepted, or be returned in turn.
 
 import { defineEventAttribute } from "event-target-shim";
 import { decodeValidUtf8, encodeUtf8, isBufferSource, view } from "../bytes.js";

@@ -51,7 +51,9 @@ def load():
 def server():
     """The server of the application. After an error, the next request tries again."""
     application = load()
+    django_hosts.allow_local_host()
     django_hosts.keep_debug_pages_local()
+    django_static.allow_missing_manifest()
     return django_static.wrap(AsgiServer(application) if _is_asgi(application) else WsgiServer(application))
 
 

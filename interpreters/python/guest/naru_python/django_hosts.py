@@ -15,6 +15,18 @@ DEBUG_PAGES = (
 )
 
 
+def allow_local_host() -> None:
+    """`ALLOWED_HOSTS` has the names of its author's deployment, and the default name is never among them."""
+    host, settings = os.environ.get("NARU_HOST", ""), _settings()
+    if settings is None:
+        return
+    # Django has this default only since its version 3.1.
+    if settings.DEBUG and not settings.ALLOWED_HOSTS:
+        settings.ALLOWED_HOSTS = [".localhost", "127.0.0.1", "[::1]"]
+    elif host.endswith(".localhost"):
+        settings.ALLOWED_HOSTS = [*settings.ALLOWED_HOSTS, host]
+
+
 def rejection() -> str | None:
     """A message if the loaded application must not serve its host. Only a public application has one."""
     host, settings = os.environ.get("NARU_HOST"), _settings()

@@ -9,6 +9,22 @@ from pathlib import Path
 from urllib.parse import unquote
 
 
+def allow_missing_manifest() -> None:
+    """Without `collectstatic`, a storage with a manifest would fail each page that names a file. Linux servers use this, too."""
+    if "django.contrib.staticfiles.apps" not in sys.modules:
+        return
+    from django.contrib.staticfiles.storage import ManifestFilesMixin
+    from django.core.files.storage import FileSystemStorage
+
+    hashed_name = ManifestFilesMixin.stored_name
+
+    def stored_name(storage, name):
+        is_uncollected = isinstance(storage, FileSystemStorage) and not storage.hashed_files
+        return name if is_uncollected else hashed_name(storage, name)
+
+    ManifestFilesMixin.stored_name = stored_name
+
+
 def wrap(server):
     """Returns `server` itself, unless its application is Django's, and has static files below a path of its own host."""
     if "django.contrib.staticfiles.apps" not in sys.modules:

@@ -27,6 +27,9 @@ impl Cluster for OpenCluster {
     fn certificate_problem(&self, _: &ObjectKey) -> Option<String> {
         None
     }
+    fn passwords(&self, _: &ObjectKey) -> Result<crate::Passwords, crate::PasswordsError> {
+        Err(crate::PasswordsError::NoSecret)
+    }
     fn ca_certs(&self, _: &ObjectKey) -> Option<String> {
         None
     }

@@ -181,7 +181,7 @@ pub fn have_given_hosts(objects: &Objects) -> bool {
     objects.http_routes.iter().all(has_given_hosts) && claiming_http_routes(objects).is_empty()
 }
 
-pub(super) fn rule_hosts(ingress: &Ingress) -> impl Iterator<Item = &str> {
+pub fn rule_hosts(ingress: &Ingress) -> impl Iterator<Item = &str> {
     let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
     rules.filter_map(|rule| rule.host.as_deref())
 }

@@ -49,6 +49,47 @@ fn a_restriction_closes_its_ingress_or_its_whole_host() {
 }
 
 #[test]
+fn a_login_of_an_ingress_is_followed_or_closes_it() {
+    let basic = |secret: &str| json!({ "auth-type": "basic", "auth-secret": secret });
+    for (annotations, problem) in [
+        (basic("staff"), ""),
+        (basic("shop/staff"), ""),
+        (
+            json!({ "auth-url": "http://login.auth.svc.cluster.local:4180/auth?group=a", "auth-signin": "https://$host/start" }),
+            "",
+        ),
+        (json!({ "auth-url": "https://$host/oauth2/auth", "auth-response-headers": "X-User, X-Mail" }), ""),
+        (json!({ "auth-url": "https://shop.org/oauth2/auth" }), ""),
+        (basic("others"), "the Secret shop/others does not exist"),
+        (basic("bank/staff"), "auth-secret restricts"),
+        (json!({ "auth-type": "digest", "auth-secret": "staff" }), "auth-type restricts"),
+        (json!({ "auth-secret": "staff" }), "auth-secret restricts"),
+        (json!({ "auth-url": "https://login.example.com/auth" }), "which no Ingress of this namespace has"),
+        (json!({ "auth-url": "https://$host/auth$request_uri" }), "auth-url restricts"),
+        (
+            json!({ "auth-url": "https://$host/auth", "auth-response-headers": "Host" }),
+            "auth-response-headers restricts",
+        ),
+    ] {
+        let named = annotations.as_object().unwrap().iter();
+        let named = named.map(|(name, value)| (format!("nginx.ingress.kubernetes.io/{name}"), value.clone()));
+        let routing =
+            route_ingresses(vec![ingress("admin", named.collect(), ("Prefix", "/admin"))], &known());
+        let (rule, problems) = outcome(&routing, "admin");
+        let logins = rule.filters.iter().filter_map(Filter::login).count();
+        assert_eq!(
+            (rule.is_closed, logins),
+            (!problem.is_empty(), usize::from(problem.is_empty())),
+            "{annotations}"
+        );
+        assert!(
+            problems.contains(problem) && problems.is_empty() == problem.is_empty(),
+            "{annotations}: {problems}"
+        );
+    }
+}
+
+#[test]
 fn the_restrictions_of_an_nginx_master_without_paths_close_its_minions() {
     let kind = "nginx.org/mergeable-ingress-type";
     let mut master =
@@ -108,7 +149,7 @@ fn a_rule_with_an_unknown_filter_is_closed_even_if_its_route_is_not_accepted() {
         rules(routing, "HTTPRoute/shop/api").iter().map(|rule| rule.is_closed).collect()
     };
     assert_eq!(closed(&check("shop", spec("ExtensionRef"), "Accepted", "InvalidKind")), [true, false]);
-    assert_eq!(closed(&check("shop", spec("ExternalAuth"), "UnsupportedValue", "ResolvedRefs")), [true]);
+    assert_eq!(closed(&check("shop", spec("Firewall"), "UnsupportedValue", "ResolvedRefs")), [true]);
 
     let mut objects = gateway();
     let mut annotated: Arc<HttpRoute> = object(

@@ -291,7 +291,8 @@ fn annotations(pod: &PodView, container: &Container, restart_count: u32) -> Hash
     // The sandbox's copy of the pod's annotations would keep these after the pod has lost them.
     let of_pod = pod.pod().metadata.annotations.as_ref();
     if let Some(request) = of_pod.and_then(|all| all.get(naru_application::first_request::FIRST_REQUEST))
-        && container.name == naru_application::names::CONTAINER
+        && [naru_application::names::CONTAINER, naru_application::workerd::SIDECAR]
+            .contains(&container.name.as_str())
     {
         annotations.insert(FIRST_REQUEST.into(), request.clone());
     }

@@ -362,7 +362,10 @@ impl Step<'_> {
     fn sidecar(&mut self, container: &Container) -> bool {
         match self.current(&container.name).cloned() {
             Some(record) if record.is_running() => {
-                !self.kill_or_resize(container, &record) && is_started(container, &record, self.memory)
+                // workerd waits for its sidecar by itself, and that is initialized only once workerd has responded.
+                let is_awaited = container.name != naru_application::workerd::SIDECAR;
+                !self.kill_or_resize(container, &record)
+                    && (!is_awaited || is_started(container, &record, self.memory))
             }
             _ => {
                 self.start(container);

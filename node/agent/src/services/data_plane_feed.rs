@@ -115,7 +115,7 @@ impl DataPlaneFeed {
             client,
             drain_requests: network.draining.requests(),
             pending_drains: PendingDrains::default(),
-            host_addresses: EntranceAddresses::new(&reset),
+            host_addresses: EntranceAddresses::new(&reset, published.address),
             context,
             network,
             reset,

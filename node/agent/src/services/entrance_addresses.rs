@@ -1,7 +1,7 @@
 //! The host's further addresses on which the default Gateway and the Ingresses are served: those of all its interfaces.
 //!
 //! Visitors come to a server's public address, which need not be the one with which it has joined the cluster. A node with a
-//! loopback address serves on none.
+//! loopback address serves only on the one that the user has chosen.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -19,12 +19,12 @@ pub struct EntranceAddresses {
 }
 
 impl EntranceAddresses {
-    /// It has no addresses before the first [`Self::refresh`].
-    pub fn new(reset: &Reset) -> Self {
+    /// Before the first [`Self::refresh`], it has only the `chosen` address. A node with a loopback address keeps that.
+    pub fn new(reset: &Reset, chosen: Option<IpAddr>) -> Self {
         Self {
             node_addresses: reset.node_addresses.iter().filter_map(|address| address.parse().ok()).collect(),
             has_all_ipv4: !reset.optional_addresses.is_empty(),
-            addresses: BTreeSet::new(),
+            addresses: BTreeSet::from_iter(chosen),
         }
     }
 
@@ -124,7 +124,7 @@ mod tests {
                 optional_addresses: is_single_host.then(|| "127.0.0.1".to_owned()).into_iter().collect(),
                 ..Reset::default()
             };
-            let mut entrance = EntranceAddresses::new(&reset);
+            let mut entrance = EntranceAddresses::new(&reset, None);
             entrance.addresses = all.iter().filter_map(|message| entrance.served(message)).collect();
             assert_eq!(entrance.addresses().join(" "), expected, "{node}");
         }

@@ -30,7 +30,8 @@ use naru_protocol::{
     dataplane::{self as wire, routes_request::Update},
 };
 use naru_routing::{
-    Budgets, Cluster, GATEWAY_GROUP, ObjectKey, Objects, Part, Routing, entrance::is_acme_secret,
+    Budgets, Cluster, GATEWAY_GROUP, ObjectKey, Objects, Part, Passwords, PasswordsError, Routing,
+    entrance::is_acme_secret,
 };
 use serde::de::DeserializeOwned;
 use tokio::{sync::mpsc, time::Instant};
@@ -64,6 +65,8 @@ const MAX_REST: Duration = Duration::from_millis(500);
 const MAX_SECRETS: usize = 800;
 /// The maximum number of watched ConfigMaps with CA certificates, on the same connection.
 const MAX_CONFIG_MAPS: usize = 100;
+/// Likewise, for Secrets with passwords.
+const MAX_PASSWORD_SECRETS: usize = 100;
 
 /// All objects of a kind.
 type Listed<T> = cluster::Listed<ObjectKey, Arc<T>>;
@@ -113,6 +116,7 @@ pub struct GatewayFeed {
     acme_certificates: AcmeCertificates,
     /// The CA certificates for verifying backends and clients, in PEM.
     ca_certs: SingleObjects<ConfigMap, String>,
+    passwords: SingleObjects<Secret, Passwords>,
     /// The routing table as last sent to the runtime.
     parts: BTreeMap<String, Part>,
     /// An upper bound of the used budgets: earlier versions of HTTPRoutes count until all routes are recomputed.
@@ -183,6 +187,9 @@ impl GatewayFeed {
             certificates: SingleObjects::new("Secrets", MAX_SECRETS, certificate_of),
             acme_certificates: AcmeCertificates::default(),
             ca_certs: SingleObjects::new("ConfigMaps", MAX_CONFIG_MAPS, ca_certs_of),
+            passwords: SingleObjects::new("Secrets with passwords", MAX_PASSWORD_SECRETS, |_, secret| {
+                Passwords::from_secret(&secret).ok()
+            }),
             parts: BTreeMap::new(),
             budgets: Budgets::default(),
             claiming_routes: BTreeSet::new(),
@@ -250,6 +257,7 @@ impl GatewayFeed {
                     self.sync().await;
                 }
                 Some(_) = self.ca_certs.changed() => self.update().await,
+                Some(_) = self.passwords.changed() => self.update().await,
                 result = &mut connection => {
                     if let Err(error) = result {
                         self.record_failure(&error.message);
@@ -396,6 +404,9 @@ impl GatewayFeed {
         let client = &self.single_object_client;
         let config_maps = naru_routing::ca_config_maps(&objects);
         self.ca_certs.follow(config_maps, |key| client.watch_one(&key.namespace, &key.name));
+        self.passwords.follow(naru_routing::password_secrets(&objects), |key| {
+            client.watch_one(&key.namespace, &key.name)
+        });
         let (Routing { table, budgets, .. }, lookups) = self.routing(&objects);
         self.used_services = UsedServices::new(lookups);
         self.budgets = budgets;
@@ -434,6 +445,7 @@ impl GatewayFeed {
         };
         if !self.claiming_routes.is_disjoint(changed)
             || !naru_routing::claiming_http_routes(&objects).is_empty()
+            || !naru_routing::password_secrets(&objects).is_empty()
         {
             return self.update().await;
         }
@@ -472,6 +484,7 @@ impl GatewayFeed {
         let cluster = WatchedCluster {
             objects: &self.objects,
             ca_certs: &self.ca_certs,
+            passwords: &self.passwords,
             network: &self.network,
             lookups: RefCell::default(),
         };
@@ -499,6 +512,7 @@ impl GatewayFeed {
             && self.certificates.is_complete()
             && self.acme_certificates.is_complete()
             && self.ca_certs.is_complete()
+            && self.passwords.is_complete()
         {
             self.runtime.send(Update::Synced(wire::Synced { id: 0 })).await;
         }
@@ -608,6 +622,7 @@ fn to_vec<T>(list: &Listed<T>, excluded: &BTreeSet<String>) -> Vec<Arc<T>> {
 struct WatchedCluster<'a> {
     objects: &'a RouteObjects,
     ca_certs: &'a SingleObjects<ConfigMap, String>,
+    passwords: &'a SingleObjects<Secret, Passwords>,
     network: &'a NetworkState,
     lookups: RefCell<Lookups>,
 }
@@ -631,6 +646,11 @@ impl Cluster for WatchedCluster<'_> {
 
     fn ca_certs(&self, config_map: &ObjectKey) -> Option<String> {
         self.ca_certs.get(config_map).cloned()
+    }
+
+    /// The control plane reports the reason.
+    fn passwords(&self, secret: &ObjectKey) -> Result<Passwords, PasswordsError> {
+        self.passwords.get(secret).cloned().ok_or(PasswordsError::NoSecret)
     }
 }
 

@@ -8,6 +8,7 @@ use std::{
 };
 
 use naru_protocol::dataplane::{Service, ServiceKey, UnavailablePort};
+use naru_routing::default_gateway;
 
 use super::{Entry, FrontendKey, LOCALHOST, Listen, Protocol, Settings, Table, parsed, sort_key};
 
@@ -89,8 +90,14 @@ impl Table {
             let listen = Listen { address: SocketAddr::new(ip, port), protocol: Protocol::Tcp };
             is_taken(listen) || entry.reserved.contains(&listen) || self.is_shadowed(entry, listen)
         };
+        // With `--gateway-port 80`, the default Gateway serves its routes there without the Ingresses' Service.
+        let http = Listen { address: SocketAddr::new(LOCALHOST, 80), protocol: Protocol::Tcp };
+        let gateway = self.service(default_gateway::NAMESPACE, default_gateway::SERVICE);
+        let has_gateway =
+            gateway.is_some_and(|gateway| gateway.frontend_keys.contains(&FrontendKey::Published(http)));
+        let is_left = |port: u16| is_left_to_host && (port != 80 || !has_gateway || is_taken(http));
         let ports = service.ports.iter().map(|port| (port.port as u16, port.node_port as u16));
-        ports.filter(|(port, _)| is_left_to_host || ips.iter().any(|ip| is_closed(*ip, *port))).collect()
+        ports.filter(|(port, _)| is_left(*port) || ips.iter().any(|ip| is_closed(*ip, *port))).collect()
     }
 
     /// The published ports on IPv6 addresses that other hosts reach.

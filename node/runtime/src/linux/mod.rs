@@ -531,6 +531,7 @@ impl RunningContainer for Running {
                 .to_owned(),
                 finished_at: status.finished_at,
                 has_lost_output: status.has_lost_output,
+                cpu_time: Duration::from_nanos(status.cpu_nanoseconds),
             },
             Err(error) => {
                 // The container must not run beside its successor. This fails if it is gone already.
@@ -542,6 +543,7 @@ impl RunningContainer for Running {
                     message,
                     finished_at,
                     has_lost_output: false,
+                    cpu_time: Duration::ZERO,
                 }
             }
         }

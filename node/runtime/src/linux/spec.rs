@@ -1,14 +1,19 @@
 //! From CRI's description of a container to that of an OCI runtime.
 
-use std::path::{Path, PathBuf};
+use std::{
+    fs::File,
+    io,
+    path::{Path, PathBuf},
+};
 
 use k8s_cri::v1::{
     ContainerConfig, LinuxContainerResources, LinuxContainerSecurityContext, MountPropagation, NamespaceMode,
     SecurityProfile, security_profile::ProfileType,
 };
+use naru_files::guest_files;
 use naru_linux_containers::{
-    Capabilities, ContainerSpec, Device, Mount, MountSource, Namespace, Propagation, Resources, Rlimit,
-    RootFs, Seccomp, Stdin, User,
+    Capabilities, ContainerSpec, Device, Mount, MountSource, Namespace, ProjectMounts, Propagation,
+    Resources, Rlimit, RootFs, Seccomp, Stdin, User,
 };
 use naru_model::pod::OCI_RUNTIMES;
 use naru_oci_fallback::{Image, LinuxImage};
@@ -17,7 +22,7 @@ use rustix::process::{Resource, getrlimit};
 
 use crate::{
     backend::{CreateRequest, PROJECT_DIR, command_line},
-    mounts::{BoundMount, Mounted, Source, is_whole_volume, make_message_file},
+    mounts::{BoundMount, Mounted, ROOT_ENDS, Source, is_whole_volume, make_message_file},
     sandbox::LinuxSandbox,
 };
 
@@ -59,7 +64,6 @@ pub fn container(
     spec.image_volumes = image.volumes.iter().map(PathBuf::from).collect();
     let kept_paths = config.annotations.get(KEPT_PATHS).and_then(|paths| serde_json::from_str(paths).ok());
     spec.seeded_mounts = kept_paths.unwrap_or_default();
-    spec.project_mount = spec.seeded_mounts.iter().find(|path| *path == Path::new(PROJECT_DIR)).cloned();
     spec.rlimits = vec![open_files()];
     spec.is_read_only = security.readonly_rootfs;
     spec.no_new_privileges = security.no_new_privs;
@@ -103,8 +107,37 @@ pub fn container(
             permissions: device.permissions.clone(),
         })
         .collect();
-    let mounts = mounts(config, sandbox, &mut spec)?;
+    let mut mounts = mounts(config, sandbox, &mut spec)?;
+    if let Some((handle, kept_dirs)) = project_dir(config, &spec.seeded_mounts) {
+        let place = sandbox.file(&format!("mounts-{id}")).join("project");
+        let bound = handle.and_then(|handle| BoundMount::new(&handle, place));
+        let bound = bound.map_err(|error| format!("cannot open the volume for {PROJECT_DIR}: {error}"))?;
+        spec.project =
+            Some(ProjectMounts { dir: PROJECT_DIR.into(), source: bound.path().into(), kept_dirs });
+        mounts.push(bound);
+    }
     Ok((spec, mounts))
+}
+
+/// The directory of the application's claim that stands for [`PROJECT_DIR`], and the relative paths below it that are mounted.
+///
+/// A claim has each of the `kept` directories under its own path, so `/app/data` is `data` in the directory for `/app`.
+fn project_dir(config: &ContainerConfig, kept: &[PathBuf]) -> Option<(io::Result<File>, Vec<PathBuf>)> {
+    let mounts = config
+        .mounts
+        .iter()
+        .filter(|mount| kept.iter().any(|path| *path == Path::new(&mount.container_path)));
+    let places = mounts.filter_map(|mount| {
+        let inside = Path::new(&mount.container_path).strip_prefix(PROJECT_DIR).ok()?;
+        let (root, sub_path) = mount.host_path.split_once(ROOT_ENDS)?;
+        let dir = Path::new(sub_path).ancestors().nth(inside.iter().count())?;
+        // A link in the volume may have led the agent elsewhere.
+        (dir.join(inside) == Path::new(sub_path)).then_some(((root, dir), inside))
+    });
+    let places: Vec<_> = places.collect();
+    let ((root, dir), _) = *places.iter().min_by_key(|(_, inside)| inside.iter().count())?;
+    let kept_dirs = places.iter().filter(|(place, _)| *place == (root, dir)).map(|(_, inside)| inside.into());
+    Some((guest_files::open_below(root.as_ref(), dir), kept_dirs.collect()))
 }
 
 /// The sandbox files under `dir` that the container mounts.
@@ -236,7 +269,7 @@ fn mounts(
             Source::Handle(handle) => {
                 let place = sandbox.file(&format!("mounts-{}", spec.id)).join(mounted.len().to_string());
                 let bound = BoundMount::new(&handle, place);
-                let failed = |error: std::io::Error| format!("cannot mount {}: {error}", mount.host_path);
+                let failed = |error: io::Error| format!("cannot mount {}: {error}", mount.host_path);
                 let bound = bound.map_err(failed)?;
                 // All pods share an image's directory, and an OCI runtime may create mount points in a mount before it
                 // makes that read-only.

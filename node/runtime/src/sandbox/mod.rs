@@ -22,7 +22,7 @@ use naru_model::{
 use naru_network::{DnsView, HostPort, HostPortError, Network};
 use naru_protocol::{USES_NODE_DNS, WORKLOAD};
 use naru_streaming::tunnel;
-use naru_telemetry::{ApplicationPod, PodRecorder, Telemetry};
+use naru_telemetry::{ApplicationPod, PodRecorder, Telemetry, TenantMeter};
 use tokio::sync::{OnceCell, RwLock, RwLockReadGuard};
 use tokio_util::sync::CancellationToken;
 
@@ -151,6 +151,12 @@ impl Sandbox {
     pub(super) fn is_tenant(&self) -> bool {
         let (key, value) = naru_model::pod::TENANT_MARK;
         self.config.annotations.get(key).is_some_and(|found| found == value)
+    }
+
+    /// `None` unless the pod is a tenant's.
+    pub(super) fn tenant_meter(&self) -> Option<Arc<TenantMeter>> {
+        let uid = self.config.annotations.get(NAMESPACE_UID).filter(|_| self.is_tenant())?;
+        Some(self.network.telemetry().meter().tenant(uid))
     }
 
     pub(super) fn metadata(&self) -> PodSandboxMetadata {

@@ -102,6 +102,7 @@ impl BackendMounts {
                 restore_point: options.restore_point,
             },
             queue_owner: options.queues,
+            send_to: options.send_to,
             is_task: options.is_task,
         };
         let mut config = RuntimeConfig::default();
@@ -182,7 +183,7 @@ pub fn needs_credentials(import: &str, settings: &ContainerSettings) -> bool {
     is_key_value(import)
         || (is_sqlite(import) && settings.sqlite.owner.is_some())
         || (is_blobstore(import) && matches!(settings.blob_store, BlobStore::Cluster { .. }))
-        || (is_http && settings.queue_owner.is_some())
+        || (is_http && (settings.queue_owner.is_some() || !settings.send_to.is_empty()))
 }
 
 /// The name of an application's own store. A name that is not valid for a store is changed, and gets a checksum so that it

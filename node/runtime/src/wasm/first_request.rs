@@ -1,23 +1,36 @@
 //! The one `GET /` that a new version of an application gets before it serves.
 //!
-//! It fails the container only if the handler throws or traps, and the serving version's does not. Any status of its own
-//! passes, and so does a handler that is slow. As probes, neither request is counted or recorded.
+//! It fails the container only if the handler throws, traps or responds with 500, and the serving version's does not. Any other
+//! status passes, and so does a handler that is slow. As probes, neither request is counted or recorded.
 
-use std::{collections::HashMap, time::Duration};
+use std::{collections::HashMap, net::SocketAddr, sync::Arc, time::Duration};
 
-use http::{Request, Response, StatusCode, header};
+use futures::{
+    FutureExt as _, StreamExt as _,
+    future::{self, Either},
+};
+use http::{Request, Response, StatusCode, Uri, header};
 use http_body_util::BodyExt as _;
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use naru_network::Network;
 use naru_protocol::FIRST_REQUEST;
 use naru_records::{Arrival, FIRST_REQUEST_AGENT, GUEST_FAILED, REQUEST_ID, SERVICE_FAILED};
 use naru_wasi_shim::{ExitStatus, HttpBody, NetworkError};
 use serde::Deserialize;
-use tokio::time::{sleep, timeout};
+use tokio::{
+    net::TcpStream,
+    time::{sleep, timeout},
+};
 
 use super::{
     initialization::{back_off, exit_with_log},
-    outgoing::Outgoing,
+    local_containers::LocalContainers,
+    outgoing::{Outgoing, Proxies, Trust},
+    pod_network::PodNet,
     worker::RemoteContainer,
 };
+use crate::sandbox::Sandbox;
 
 /// The time in which a handler must begin its response.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -29,19 +42,27 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The time for which a body is read. It may be a stream without an end.
 const BODY_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_TEXT: usize = 1024;
+/// The time after which a Linux server gets a second chance. It may listen before it has connected to its database.
+const SERVER_RETRY_DELAY: Duration = Duration::from_secs(2);
+/// See `naru_application::first_request::server_annotation`.
+const SERVER_KEY: &str = "server";
+const OWN_ERROR: &str = "the response has the status 500";
 
 #[derive(Debug, Clone, Deserialize)]
 pub struct FirstRequest {
     host: String,
     /// The Service of the version that serves meanwhile.
     serving: Option<String>,
+    /// Whether a sidecar passes it on, which responds with 503 until the application's container listens.
+    #[serde(skip)]
+    is_forwarded: bool,
 }
 
 /// What a response says about its handler.
 #[derive(Debug, PartialEq, Eq)]
 enum HandlerOutcome {
     Passed,
-    /// It has thrown or trapped. The text is the first line of the body.
+    /// It has thrown, trapped or responded with 500. The text says which.
     Failed(String),
     /// The worker had no capacity for an instance.
     NotRun,
@@ -49,9 +70,15 @@ enum HandlerOutcome {
 
 impl FirstRequest {
     /// The request that a container's annotations call for.
-    pub fn of(annotations: &HashMap<String, String>) -> Option<Self> {
+    pub fn of(annotations: &HashMap<String, String>, is_forwarded: bool) -> Option<Self> {
         let request: Self = serde_json::from_str(annotations.get(FIRST_REQUEST)?).ok()?;
-        request.request().is_ok().then_some(request)
+        request.request().is_ok().then_some(Self { is_forwarded, ..request })
+    }
+
+    /// As [`Self::of`], for a Linux server.
+    pub fn of_server(annotations: &HashMap<String, String>) -> Option<Self> {
+        let mut all: HashMap<String, Self> = serde_json::from_str(annotations.get(FIRST_REQUEST)?).ok()?;
+        all.remove(SERVER_KEY).filter(|request| request.request().is_ok())
     }
 
     /// `load_time` is the time that the container's first instance took to load the application.
@@ -71,10 +98,52 @@ impl FirstRequest {
             container.log_line("GET / fails in the serving version, too, so this one may replace it");
             return Ok(());
         }
-        let message = format!(
-            "its first request, GET /, has failed: {reason} (if that is intended, set `first-request = false` in naru.toml)"
-        );
-        Err(exit_with_log(container, &message).await)
+        Err(exit_with_log(container, &failure_message(&reason)).await)
+    }
+
+    /// As [`Self::send`], to the Linux server that listens at `address`.
+    ///
+    /// # Errors
+    /// The message with which its container must exit.
+    pub async fn send_to_server(
+        &self,
+        address: SocketAddr,
+        network: &Network,
+        sandbox: &Sandbox,
+    ) -> Result<(), String> {
+        for delay in [Duration::ZERO, SERVER_RETRY_DELAY] {
+            sleep(delay).await;
+            if timeout(TIMEOUT, self.status_at(address)).await != Ok(Some(StatusCode::INTERNAL_SERVER_ERROR))
+            {
+                return Ok(());
+            }
+        }
+        let (pod, namespace) = (PodNet::new(network.clone(), sandbox), &sandbox.metadata().namespace);
+        let containers = Arc::new(LocalContainers::new(network.clone()));
+        let outgoing = Outgoing::new(pod, namespace, containers, Proxies::default(), Trust::default());
+        if timeout(SERVING_TIMEOUT, self.does_serving_version_fail(&outgoing)).await == Ok(true) {
+            return Ok(());
+        }
+        Err(failure_message(OWN_ERROR))
+    }
+
+    /// `None` without an HTTP response.
+    async fn status_at(&self, address: SocketAddr) -> Option<StatusCode> {
+        let stream = TcpStream::connect(address).await.ok()?;
+        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.ok()?;
+        let mut request = self.request().expect("it was built before");
+        *request.uri_mut() = Uri::from_static("/");
+        let exchange = async move {
+            let response = sender.send_request(request).await.ok()?;
+            let status = response.status();
+            // The server's writer gets no error.
+            let _ = timeout(BODY_TIMEOUT, response.into_body().into_data_stream().count()).await;
+            Some(status)
+        };
+        match future::select(exchange.boxed(), connection).await {
+            Either::Left((status, _)) => status,
+            Either::Right((_, exchange)) => exchange.await,
+        }
     }
 
     /// The exception or trap of the container's handler, in one line.
@@ -88,7 +157,9 @@ impl FirstRequest {
             let request = self.request().expect("it was built before");
             let arrival = Arrival { delivery_timeout: Some(limit), ..Arrival::default() };
             // Without a response, the container is exiting.
-            if let Ok(response) = container.handle_request(None, None, arrival, request).await {
+            if let Ok(response) = container.handle_request(None, None, arrival, request).await
+                && !(self.is_forwarded && response.status() == StatusCode::SERVICE_UNAVAILABLE)
+            {
                 match HandlerOutcome::of(response).await {
                     HandlerOutcome::Passed => return Ok(None),
                     HandlerOutcome::Failed(reason) => return Ok(Some(reason)),
@@ -100,7 +171,7 @@ impl FirstRequest {
         }
     }
 
-    /// Waits for a response of the serving version, and returns whether its handler has thrown or trapped.
+    /// Waits for a response of the serving version, and returns whether it is a failure.
     async fn does_serving_version_fail(&self, outgoing: &Outgoing) -> bool {
         let Some(service) = &self.serving else { return false };
         loop {
@@ -143,9 +214,17 @@ impl HandlerOutcome {
             StatusCode::INTERNAL_SERVER_ERROR if has_failed => {
                 Self::Failed(text.lines().next().unwrap_or_default().to_owned())
             }
+            // Frameworks catch their handlers' exceptions. The body may be a debug page with secrets.
+            StatusCode::INTERNAL_SERVER_ERROR => Self::Failed(OWN_ERROR.into()),
             _ => Self::Passed,
         }
     }
+}
+
+fn failure_message(reason: &str) -> String {
+    format!(
+        "its first request, GET /, has failed: {reason} (if that is intended, set `first-request = false` in naru.toml)"
+    )
 }
 
 /// The first bytes of the body. The rest is read, too, so that its writer gets no error.
@@ -173,11 +252,12 @@ mod tests {
             ("the service failed\nrequest id: 1\n", || HandlerOutcome::Failed(SERVICE_FAILED.into()));
         for (status, header, text, expected) in [
             (500, Some("true"), of_host, failed()),
-            (500, Some("false"), of_host, HandlerOutcome::Passed),
+            (500, Some("false"), of_host, HandlerOutcome::Failed(OWN_ERROR.into())),
+            (404, Some("false"), "", HandlerOutcome::Passed),
             (503, Some("true"), "", HandlerOutcome::NotRun),
             (503, Some("false"), "", HandlerOutcome::Passed),
             (500, None, of_host, failed()),
-            (500, None, "Internal Server Error\n", HandlerOutcome::Passed),
+            (500, None, "Internal Server Error\n", HandlerOutcome::Failed(OWN_ERROR.into())),
         ] {
             let mut head = Response::builder().status(status).header(REQUEST_ID, "1");
             if let Some(value) = header {

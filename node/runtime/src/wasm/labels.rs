@@ -12,6 +12,7 @@ pub const HANDLER_FIRST: &str = "dev.naru.assets.handler-first";
 pub const INITIALIZE: &str = "dev.naru.initialize";
 const REUSE_INSTANCES: &str = "dev.naru.reuse-instances";
 const SHARE_INSTANCES: &str = "dev.naru.share-instances";
+const SIDECAR: &str = "dev.naru.sidecar";
 
 #[derive(Debug, PartialEq)]
 pub struct ImageLabels {
@@ -24,6 +25,8 @@ pub struct ImageLabels {
     pub has_exclusive_requests: bool,
     /// Whether the service must load its application before it is ready.
     pub initializes: bool,
+    /// Whether it serves only its own pod, on localhost, and passes the pod's deliveries and first request on.
+    pub is_sidecar: bool,
 }
 
 #[derive(Debug, PartialEq)]
@@ -43,7 +46,7 @@ impl ImageLabels {
     pub fn parse(labels: &BTreeMap<String, String>) -> Result<Self, String> {
         let (mut dir, mut fallback, mut is_handler_first, mut reuses) = (None, None, false, false);
         let (mut initializes, mut shares, mut has_exclusive_requests) = (false, true, false);
-        let mut base = None;
+        let (mut base, mut is_sidecar) = (None, false);
         for (name, value) in labels {
             let invalid =
                 |expected: &str| format!("its label {name} is \"{value:.200}\", and must be {expected}");
@@ -62,6 +65,7 @@ impl ImageLabels {
                 (INITIALIZE, _) => initializes = flag()?,
                 (REUSE_INSTANCES, _) => reuses = flag()?,
                 (SHARE_INSTANCES, _) => shares = flag()?,
+                (SIDECAR, _) => is_sidecar = flag()?,
                 (EXCLUSIVE_REQUESTS_LABEL, _) => has_exclusive_requests = flag()?,
                 _ => {
                     return Err(format!("its label {name:.200} is unknown; correct it, or upgrade the node"));
@@ -79,6 +83,7 @@ impl ImageLabels {
             shares,
             has_exclusive_requests,
             initializes,
+            is_sidecar,
         })
     }
 }
@@ -118,7 +123,8 @@ mod tests {
                 reuse: Reuse::ByVersion,
                 shares: true,
                 has_exclusive_requests: false,
-                initializes: false
+                initializes: false,
+                is_sidecar: false
             })
         );
     }

@@ -79,7 +79,8 @@ impl CreatedContainer for CreatedWasm {
         self.spec.limits = limits(resources);
         let network = &self.spec.outgoing.pod;
         let own = [Some(network.address), network.ipv6.map(IpAddr::V6)];
-        let ports = self.spec.http_ports.clone();
+        let is_sidecar = self.placement.is_sidecar;
+        let ports = if is_sidecar { Vec::new() } else { self.spec.http_ports.clone() };
         let (has_stdin, has_shortcuts) = (self.spec.stdin, network.has_shortcuts());
         let program_name = self.spec.components.first().and_then(|first| first.program.args.first()).cloned();
         let (container, task) = OnDemandContainer::start(self.placement, self.spec, self.modules).await?;
@@ -94,6 +95,7 @@ impl CreatedContainer for CreatedWasm {
             container,
             local_containers: self.local_containers,
             addresses,
+            is_sidecar,
             has_shortcuts: has_shortcuts.into(),
             log: self.log,
             recorder: self.recorder,
@@ -112,6 +114,8 @@ struct RunningWasm {
     local_containers: Arc<LocalContainers>,
     /// The addresses on which a wasi:http container serves.
     addresses: Vec<SocketAddr>,
+    /// See [`super::labels::ImageLabels::is_sidecar`].
+    is_sidecar: bool,
     /// Whether `addresses` were added to the local containers, and the pod has not lost its shortcuts since.
     has_shortcuts: AtomicBool,
     log: Arc<LogFile>,
@@ -135,7 +139,8 @@ impl RunningContainer for RunningWasm {
         self.leave();
         let is_log_whole = self.log.finish();
         self.recorder.finish(|| self.imports()).await;
-        ExitStatus { has_lost_output: !is_log_whole, ..status.into() }
+        let cpu_time = self.container.stats().await.cpu_usage;
+        ExitStatus { has_lost_output: !is_log_whole, cpu_time, ..status.into() }
     }
 
     async fn stop(&self, grace: Duration) {
@@ -237,6 +242,10 @@ impl RunningContainer for RunningWasm {
         Vec::from_iter(self.addresses.iter().map(SocketAddr::port).collect::<BTreeSet<_>>())
     }
 
+    fn takes_pod_deliveries(&self) -> bool {
+        self.is_sidecar
+    }
+
     async fn deliver(
         &self,
         request: Request<HttpBody>,
@@ -299,6 +308,7 @@ impl From<naru_wasi_shim::ExitStatus> for ExitStatus {
             message: status.message,
             finished_at: status.finished_at,
             has_lost_output: false,
+            cpu_time: Duration::ZERO,
         }
     }
 }

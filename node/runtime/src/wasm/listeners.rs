@@ -65,6 +65,14 @@ impl Listeners {
         Self::bind_all(pod, &[Ipv4Addr::LOCALHOST.into()], ports)
     }
 
+    /// Listens where only the pod's own containers can connect. A pod without a network namespace has no such address.
+    ///
+    /// # Errors
+    /// As [`Self::bind`].
+    pub fn bind_private(pod: &PodNet, ports: &[u16]) -> Result<Self, String> {
+        if pod.namespace.get().is_some() { Self::bind_localhost(pod, ports) } else { Ok(Self::default()) }
+    }
+
     fn bind_all(pod: &PodNet, addresses: &[IpAddr], ports: &[u16]) -> Result<Self, String> {
         let on = |port: &u16| {
             let port = *port;

@@ -8,7 +8,7 @@ mod deleted_files; // Disk space that only descriptors hold.
 mod environment; // The environment, limited to what programs can hold.
 mod file_warnings; // Events for volumes and working directories without effect.
 mod files; // A container's own files on disk.
-mod first_request; // The check of a new version.
+pub mod first_request; // The check of a new version.
 mod image_mounts; // Mounts for an image's links and `VOLUME`s.
 mod initialization; // The steps before a container is ready.
 mod labels; // The labels `dev.naru.*` of an image.
@@ -67,7 +67,7 @@ use parking_lot::Mutex;
 use pod_host::ContainerHost;
 use pod_network::PodNet;
 use program::{ChosenProgram, MissingProgram};
-use recording::RecordedLog;
+use recording::{RecordedLog, SidecarRecords};
 use spin::{SpinApplication, SpinComponent};
 use tokio_util::sync::CancellationToken;
 use worker::{PreparedComponent, PreparedContainer, TrustGroup, Workers};
@@ -488,7 +488,8 @@ impl Backend for Wasm {
         // Interpreters try their passwords while they load.
         let checks_logins = !loads_application && loaded.has_logins();
         let has_handler = serves_http && !loaded.components.is_empty();
-        let first_request = FirstRequest::of(&config.annotations).filter(|_| has_handler);
+        let is_sidecar = labels.is_sidecar;
+        let first_request = FirstRequest::of(&config.annotations, is_sidecar).filter(|_| has_handler);
         let assets = loaded.assets(labels).await.map_err(unusable)?;
         let http_ports = if loaded.is_http() {
             let is_spin =
@@ -577,7 +578,7 @@ impl Backend for Wasm {
             triggers,
             settings,
             host,
-            records: recorder.clone(),
+            records: if is_sidecar { Arc::new(SidecarRecords(recorder.clone())) } else { recorder.clone() },
             http_ports,
             reuse,
             limits: Limits::default(),
@@ -588,7 +589,15 @@ impl Backend for Wasm {
         };
         let (workers, engine) = (Arc::clone(&self.workers), self.engine.clone());
         Ok(Box::new(CreatedWasm {
-            placement: Placement { workers, group, engine, idle_timeout, initialization, first_request },
+            placement: Placement {
+                workers,
+                group,
+                engine,
+                idle_timeout,
+                initialization,
+                first_request,
+                is_sidecar,
+            },
             modules,
             local_containers: Arc::clone(&self.local_containers),
             spec,

@@ -80,6 +80,8 @@ pub struct Placement {
     pub initialization: Initialization,
     /// The last step of the initialization.
     pub first_request: Option<FirstRequest>,
+    /// See [`super::labels::ImageLabels::is_sidecar`].
+    pub is_sidecar: bool,
 }
 
 pub struct OnDemandContainer {
@@ -107,7 +109,7 @@ pub struct OnDemandContainer {
 
 struct Residence {
     phase: Phase,
-    /// The usage until the container was last unloaded.
+    /// The usage until the container was last unloaded, or has exited.
     earlier: Stats,
 }
 
@@ -148,11 +150,12 @@ impl OnDemandContainer {
         let demands = modules.iter().map(|module| placement.engine.demand(module.digest())).collect();
         let users = TaskTracker::new();
         users.close(); // `wait` then returns whenever the tracker has no tokens.
+        let bind = if placement.is_sidecar { Listeners::bind_private } else { Listeners::bind };
         let this = Arc::new(Self {
             placement,
             host: spec.host.clone(),
             outgoing: spec.outgoing.clone(),
-            listeners: Mutex::new(Listeners::bind(&spec.outgoing.pod, &spec.http_ports)?),
+            listeners: Mutex::new(bind(&spec.outgoing.pod, &spec.http_ports)?),
             spec: Mutex::new(spec),
             draining: Mutex::default(),
             residence: watch::Sender::new(Residence { phase: Phase::Idle, earlier: Stats::default() }),
@@ -182,7 +185,7 @@ impl OnDemandContainer {
     ) {
         let is_slow = match Box::pin(self.initialize(&container)).await {
             Ok(load_time) => self.placement.initialization.loads_application && load_time >= SLOW_LOAD,
-            Err(status) => return self.exit(status),
+            Err(status) => return Box::pin(self.exit(status)).await,
         };
         let mut last_request = Instant::now();
         let status = loop {
@@ -201,12 +204,13 @@ impl OnDemandContainer {
                 }
             };
         };
-        self.exit(status);
+        Box::pin(self.exit(status)).await;
     }
 
-    fn exit(&self, status: ExitStatus) {
+    async fn exit(&self, status: ExitStatus) {
         self.close_listeners();
-        self.set_phase(Phase::Exited(status));
+        let earlier = Stats { memory_bytes: 0, instances: 0, ..self.stats().await };
+        self.residence.send_replace(Residence { phase: Phase::Exited(status), earlier });
     }
 
     /// Returns the time until the application was loaded.
@@ -489,7 +493,8 @@ impl OnDemandContainer {
 
     /// Also listens in the pod's new network namespace. Failures become events of the pod.
     pub fn join_namespace(self: &Arc<Self>, is_host_network: bool) {
-        let bind = if is_host_network { Listeners::bind_localhost } else { Listeners::bind };
+        let is_local = is_host_network || self.placement.is_sidecar;
+        let bind = if is_local { Listeners::bind_localhost } else { Listeners::bind };
         let ports = self.spec.lock().http_ports.clone();
         let listeners = bind(&self.outgoing.pod, &ports).unwrap_or_else(|message| {
             self.warn("FailedToListen", message);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::{Request, Response, uri::Scheme};
 use http_body_util::{BodyExt as _, Full};
 use naru_model::telemetry::{ComponentImports, Import};
-use naru_records::SpanId;
+use naru_records::{Backend, RecordSink, RequestRecord, Sampler, SpanId, is_reserved_path};
 use naru_telemetry::{ContainerRecorder, ResponseBody, TraceSettings, Transport, TransportError};
 use naru_wasi_shim::{LogStream, LogWriter, NetworkError, PodHost as _, Program};
 use naru_wasm_settings::{
@@ -26,6 +26,9 @@ pub struct RecordedLog {
     pub file: Arc<LogFile>,
     pub recorder: Arc<ContainerRecorder>,
 }
+
+/// Records only the deliveries among a sidecar's requests. The others are its pod's calls of stores, and no visitor's.
+pub struct SidecarRecords(pub Arc<ContainerRecorder>);
 
 /// Reaches a pod's own collector as its guests would: with its DNS, CAs, NetworkPolicies and list of allowed hosts.
 struct PodTransport {
@@ -52,6 +55,22 @@ pub fn recorder(
         outgoing.pod.network.telemetry().tracer(&sandbox.recorder, &host.container, &tracing, transport)
     });
     Arc::new(sandbox.recorder.container(&host.container, tracer))
+}
+
+impl RecordSink for SidecarRecords {
+    fn sampler(&self) -> Option<Sampler> {
+        self.0.sampler()
+    }
+
+    fn record_request(&self, record: RequestRecord) {
+        if is_reserved_path(&record.path) {
+            self.0.record_request(record);
+        }
+    }
+
+    fn record_call(&self, backend: Backend, peer: &str, is_error: bool) {
+        self.0.record_call(backend, peer, is_error);
+    }
 }
 
 impl LogWriter for RecordedLog {

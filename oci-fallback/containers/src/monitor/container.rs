@@ -641,8 +641,9 @@ impl Monitor {
     fn finish(mut self) {
         let Some(status) = self.exit else { return };
         let cgroup = Cgroups::find().map(|cgroups| cgroups.cgroup(&self.settings.cgroup));
-        let has_oom_kills = cgroup.is_ok_and(|cgroup| cgroup.oom_kills() > 0);
+        let has_oom_kills = cgroup.as_ref().is_ok_and(|cgroup| cgroup.oom_kills() > 0);
         let mut exit = exit_status(status, has_oom_kills);
+        exit.cpu_nanoseconds = cgroup.map_or(0, |cgroup| cgroup.usage().cpu_nanoseconds);
         // The container's other processes may still write.
         if self.settings.shares_pids {
             self.delete();
@@ -758,6 +759,7 @@ fn exit_status(status: WaitStatus, has_oom_kills: bool) -> ExitStatus {
         is_oom_killed: has_oom_kills && code != 0,
         is_lost: false,
         has_lost_output: false,
+        cpu_nanoseconds: 0,
         finished_at: SystemTime::now(),
     }
 }

@@ -3,7 +3,10 @@
 //! The volume is a plain directory, which gets the image's files before each start. An overlay would copy nothing, but two mounts
 //! of one do not share file locks, and a task runs beside the server.
 //!
-//! **Invariant:** containers that use the volume at the same time have the same image.
+//! A volume may also keep only directories below that one, such as `data`. They get their files in the same way, and the record
+//! stays outside them, where a program that lists its data does not find it.
+//!
+//! **Invariant:** containers that use the whole directory at the same time have the same image.
 
 mod record; // The files that earlier images have put into the volume.
 mod shipped; // The image's files.
@@ -20,9 +23,10 @@ use std::{
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
-use self::shipped::ShippedFiles;
+pub(crate) use self::record::RECORD_FILE;
+use self::{shipped::ShippedFiles, update::Changes};
 use crate::{
-    ContainerSpec, Error, Identity, MountSource, RootFs, dir,
+    ContainerSpec, Error, Identity, ProjectMounts, RootFs, dir,
     error::Tried,
     image_volumes::{normalized, path_of},
     rootfs,
@@ -47,7 +51,7 @@ struct VolumeUse {
     layers: Vec<PathBuf>,
 }
 
-/// Updates the volume at [`ContainerSpec::project_mount`] from the root file system `root`. `container_dir` is beside the
+/// Updates the volume of [`ContainerSpec::project`] from the root file system `root`. `container_dir` is beside the
 /// directories of the other containers.
 pub(crate) fn prepare(
     spec: &ContainerSpec,
@@ -55,14 +59,16 @@ pub(crate) fn prepare(
     root: &Path,
     container_dir: &Path,
 ) -> Result<ProjectVolume, Error> {
-    let mount = spec.mounts.iter().find(|mount| Some(&mount.destination) == spec.project_mount.as_ref());
-    let Some(mount) = mount else { return Ok(ProjectVolume::default()) };
-    let path = &mount.destination;
-    let (MountSource::Path(volume), RootFs::Layers(layers)) = (&mount.source, &spec.rootfs) else {
+    let (Some(project), RootFs::Layers(layers)) = (&spec.project, &spec.rootfs) else {
         return Ok(ProjectVolume::default());
     };
+    let ProjectMounts { dir: path, source: volume, kept_dirs } = project;
     // A `VOLUME` is for data, and gets the image's files only once.
-    if spec.image_volumes.iter().any(|own| normalized(own) == *path) {
+    let is_image_volume =
+        |inside: &Path| spec.image_volumes.iter().any(|own| normalized(own) == path.join(inside));
+    let kept_dirs: Vec<_> =
+        kept_dirs.iter().map(PathBuf::as_path).filter(|inside| !is_image_volume(inside)).collect();
+    if kept_dirs.is_empty() {
         return Ok(ProjectVolume::default());
     }
     let what = || format!("copy the image's files in {} to the volume", path.display());
@@ -74,16 +80,19 @@ pub(crate) fn prepare(
     let own = VolumeUse { volume: (metadata.dev(), metadata.ino()), layers: layers.clone() };
     // The record comes first, so that of two containers that are created at once, at least one sees the other.
     dir::write_json(container_dir, VOLUME_USE, &own).tried(what)?;
-    if own.has_rival(container_dir.parent().unwrap_or(container_dir)) {
+    let has_rival = own.has_rival(container_dir.parent().unwrap_or(container_dir));
+    if has_rival && kept_dirs.iter().any(|inside| inside.as_os_str().is_empty()) {
         return Err(Error::Invalid(format!(
             "a container of another version, such as a task, still uses the volume at {}: wait for it, or stop it",
             path.display()
         )));
     }
     let below = spec.mounts.iter().filter_map(|other| other.destination.strip_prefix(path).ok());
-    let mount_points: Vec<_> = below.filter(|inside| !inside.as_os_str().is_empty()).collect();
-    let shipped = ShippedFiles::list(&path_of(&source), &mount_points).tried(what)?;
-    let conflicts = update::run(&shipped, volume, (identity.uid, identity.gid)).tried(what)?;
+    let mount_points: Vec<_> = below.filter(|inside| !kept_dirs.contains(inside)).collect();
+    let shipped = ShippedFiles::list(&path_of(&source), &kept_dirs, &mount_points).tried(what)?;
+    // A release command runs beside the last version, which must keep its files if the command fails.
+    let changes = if has_rival { Changes::Additions } else { Changes::All };
+    let conflicts = update::run(&shipped, volume, (identity.uid, identity.gid), changes).tried(what)?;
     Ok(ProjectVolume {
         image_dirs: shipped.uncopied_dirs.iter().map(|inside| path.join(inside)).collect(),
         conflicts: conflicts.iter().map(|inside| path.join(inside)).collect(),

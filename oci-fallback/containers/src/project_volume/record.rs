@@ -14,7 +14,7 @@ use naru_files::guest_files;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-pub(super) const RECORD_FILE: &str = ".naru-files.json";
+pub(crate) const RECORD_FILE: &str = ".naru-files.json";
 const MAX_RECORD_BYTES: u64 = 64 << 20;
 
 /// The content of a path. Times are left out, since archives round them.

@@ -19,16 +19,33 @@ pub(super) struct ShippedFiles {
     pub entries: BTreeMap<PathBuf, Content>,
     /// The relative paths of those of `entries` whose content is not listed.
     pub uncopied_dirs: Vec<PathBuf>,
+    /// The relative paths of the directories that the volume keeps. An empty one is the whole project.
+    kept_dirs: Vec<PathBuf>,
     bytes: u64,
 }
 
 impl ShippedFiles {
-    /// Leaves out the relative `mount_points`, since other volumes hide them.
-    pub fn list(dir: &Path, mount_points: &[&Path]) -> io::Result<Self> {
-        let mut files =
-            Self { dir: dir.to_owned(), entries: BTreeMap::new(), uncopied_dirs: Vec::new(), bytes: 0 };
+    /// Lists the files in the relative `kept_dirs`. Leaves out the relative `mount_points`, since other volumes hide them.
+    pub fn list(dir: &Path, kept_dirs: &[&Path], mount_points: &[&Path]) -> io::Result<Self> {
+        let mut files = Self {
+            dir: dir.to_owned(),
+            entries: BTreeMap::new(),
+            uncopied_dirs: Vec::new(),
+            kept_dirs: kept_dirs.iter().map(PathBuf::from).collect(),
+            bytes: 0,
+        };
         files.add_dir(Path::new(""), mount_points, 0)?;
         Ok(files)
+    }
+
+    /// Whether `path` is in a kept directory. Those themselves are mounted, so an update must leave them as they are.
+    pub fn covers(&self, path: &Path) -> bool {
+        self.kept_dirs.iter().any(|dir| path.starts_with(dir)) && self.kept_dirs.iter().all(|dir| dir != path)
+    }
+
+    /// Whether `path` is in a directory that is kept by its own name, and so is meant for data.
+    pub fn is_data(&self, path: &Path) -> bool {
+        self.kept_dirs.iter().any(|dir| !dir.as_os_str().is_empty() && path.starts_with(dir))
     }
 
     fn add_dir(&mut self, inside: &Path, mount_points: &[&Path], depth: u32) -> io::Result<()> {
@@ -38,13 +55,23 @@ impl ShippedFiles {
             if mount_points.contains(&path.as_path()) || path == Path::new(RECORD_FILE) {
                 continue;
             }
+            if !self.covers(&path) {
+                if metadata.is_dir()
+                    && depth < MAX_DEPTH
+                    && self.kept_dirs.iter().any(|dir| dir.starts_with(&path))
+                {
+                    self.add_dir(&path, mount_points, depth + 1)?;
+                }
+                continue;
+            }
             self.bytes = self.bytes.saturating_add(metadata.len());
             if self.entries.len() >= MAX_FILES as usize || self.bytes > MAX_BYTES || depth >= MAX_DEPTH {
                 let limits = format!("{} GiB, {MAX_FILES} files or {MAX_DEPTH} levels", MAX_BYTES >> 30);
                 return Err(io::Error::other(format!("they exceed {limits}")));
             }
             let content = if metadata.is_dir() {
-                if UNCOPIED_DIRS.iter().any(|name| path.ends_with(name)) {
+                // Among data, the image's directory would hide packages that the program has installed.
+                if UNCOPIED_DIRS.iter().any(|name| path.ends_with(name)) && !self.is_data(&path) {
                     self.uncopied_dirs.push(path.clone());
                 } else {
                     self.add_dir(&path, mount_points, depth + 1)?;

@@ -39,15 +39,20 @@ impl Volume {
     }
 
     fn try_start(&self, files: &str) -> std::io::Result<Vec<PathBuf>> {
+        self.merge(files, &[""], Changes::All)
+    }
+
+    fn merge(&self, files: &str, kept_dirs: &[&str], changes: Changes) -> std::io::Result<Vec<PathBuf>> {
+        let kept_dirs: Vec<_> = kept_dirs.iter().map(Path::new).collect();
         let image = tempfile::tempdir().unwrap();
         write(image.path(), files);
-        let shipped = ShippedFiles::list(image.path(), &[Path::new("mounted")]).unwrap();
+        let shipped = ShippedFiles::list(image.path(), &kept_dirs, &[Path::new("mounted")]).unwrap();
         let metadata = image.path().metadata().unwrap();
-        update::run(&shipped, self.0.path(), (metadata.uid(), metadata.gid()))
+        update::run(&shipped, self.0.path(), (metadata.uid(), metadata.gid()), changes)
     }
 
     fn files(&self) -> String {
-        let listed = ShippedFiles::list(self.0.path(), &[]).unwrap().entries;
+        let listed = ShippedFiles::list(self.0.path(), &[Path::new("")], &[]).unwrap().entries;
         let files = listed.iter().filter(|(_, content)| matches!(content, Content::File { .. }));
         let word = |path: &Path| {
             format!("{}={}", path.display(), fs::read_to_string(self.0.path().join(path)).unwrap())
@@ -71,6 +76,29 @@ fn the_code_follows_the_image_and_the_data_stays() {
 
     assert_eq!(volume.start("main.js=1"), "");
     assert_eq!(volume.files(), "db.json=[1] main.js=1 new.db=rows");
+}
+
+#[test]
+fn a_directory_for_data_gets_its_files_and_keeps_all_that_it_had() {
+    let volume = Volume(tempfile::tempdir().unwrap());
+    volume.write("var/data/own.js=own var/data/same=1");
+    let start = |files: &str, changes| volume.merge(files, &["var/data"], changes).unwrap();
+    let conflicts = start("main.js=1 var/a=1 var/data/a=1 var/data/own.js=1 var/data/same=1", Changes::All);
+    assert_eq!(conflicts, [Path::new("var/data/own.js")]);
+    assert_eq!(volume.files(), "var/data/a=1 var/data/own.js=own var/data/same=1");
+
+    start("var/data/a=2 var/data/b=2", Changes::Additions);
+    assert_eq!(volume.files(), "var/data/a=1 var/data/b=2 var/data/own.js=own var/data/same=1");
+    volume.merge("main.js=2 var/data/a=2", &["var/data", ""], Changes::All).unwrap();
+    assert_eq!(volume.files(), "main.js=2 var/data/a=2 var/data/own.js=own var/data/same=1");
+}
+
+#[test]
+fn a_mounted_directory_stays_when_the_image_drops_it() {
+    let volume = Volume::with_image("data/a=1 main.js=1");
+    volume.merge("main.js=1", &["data", ""], Changes::All).unwrap();
+    assert_eq!(volume.files(), "main.js=1");
+    assert!(volume.path("data").is_dir());
 }
 
 #[test]

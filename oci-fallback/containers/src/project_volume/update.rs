@@ -29,13 +29,22 @@ const JOURNALS: [&str; 2] = ["-wal", "-journal"];
 /// The extensions of files that a server runs.
 const CODE: [&str; 6] = ["cjs", "js", "jsx", "mjs", "py", "ts"];
 
+/// The changes that an update may make.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Changes {
+    All,
+    /// Only paths that no earlier image had.
+    Additions,
+}
+
 struct Update<'a> {
+    allowed: Changes,
     shipped: &'a ShippedFiles,
     volume: &'a Path,
     /// The user and the group of new files.
     owner: (u32, u32),
     record: Record,
-    /// Without a record, files that are equal to the image's count as the image's.
+    /// Without a record, files that are equal to the image's count as the image's, except in a directory for data.
     has_record: bool,
     /// The bytes of the volume that may still be read. The record and the sizes of files are up to the program.
     read_budget: u64,
@@ -44,12 +53,25 @@ struct Update<'a> {
 /// Returns the relative paths that keep the program's content, although the image has new content for them.
 ///
 /// # Errors
-/// Before any change, if one of them is code: the new version would seem to run, and would not.
-pub(super) fn run(shipped: &ShippedFiles, volume: &Path, owner: (u32, u32)) -> io::Result<Vec<PathBuf>> {
+/// Before any change, if one of them is code outside the directories for data: the new version would seem to run, and would not.
+pub(super) fn run(
+    shipped: &ShippedFiles,
+    volume: &Path,
+    owner: (u32, u32),
+    allowed: Changes,
+) -> io::Result<Vec<PathBuf>> {
     let read = || {
         let record = Record::read(volume)?;
         let has_record = record != Record::default();
-        io::Result::Ok(Update { shipped, volume, owner, record, has_record, read_budget: 2 * MAX_BYTES })
+        io::Result::Ok(Update {
+            allowed,
+            shipped,
+            volume,
+            owner,
+            record,
+            has_record,
+            read_budget: 2 * MAX_BYTES,
+        })
     };
     if read()?.outdated()?.is_empty() {
         return Ok(Vec::new());
@@ -77,7 +99,7 @@ pub(super) fn run(shipped: &ShippedFiles, volume: &Path, owner: (u32, u32)) -> i
                 update.record.set(&path, BTreeSet::new());
             }
         } else if update.find(&path, &[wanted.clone()].into())?.as_ref() != Some(&wanted) {
-            if is_code(&path, &wanted) {
+            if is_code(&path, &wanted) && !shipped.is_data(&path) {
                 return Err(io::Error::other(format!(
                     "the application and this version have both changed {}: if that is data, list it in .naruignore; \
                      otherwise delete it with `naru task -- rm`, and deploy again",
@@ -105,8 +127,10 @@ impl Update<'_> {
             return Err(io::Error::other("the volume's record lists too many files"));
         }
         let mut groups = BTreeMap::<_, Vec<_>>::new();
-        for path in paths {
-            if self.record.contents(&path).iter().ne([self.wanted(&path)]) {
+        for path in paths.into_iter().filter(|path| self.shipped.covers(path)) {
+            let recorded = self.record.contents(&path);
+            let is_allowed = self.allowed == Changes::All || recorded.iter().eq([&Content::Absent]);
+            if is_allowed && recorded.iter().ne([self.wanted(&path)]) {
                 groups.entry(database_of(&path)).or_default().push(path);
             }
         }
@@ -124,7 +148,7 @@ impl Update<'_> {
             let mut harmless = self.record.contents(path);
             harmless.insert(Content::Absent);
             // An image may have a copy of the program's data. That stays the program's, or the next image would replace it.
-            if !self.has_record || *self.wanted(path) == Content::Directory {
+            if !(self.has_record || self.shipped.is_data(path)) || *self.wanted(path) == Content::Directory {
                 harmless.insert(self.wanted(path).clone());
             }
             let is_outdated = outdated.iter().any(|own| own == path);

@@ -490,7 +490,11 @@ async fn a_project_s_volume_has_the_files_of_one_image_at_a_time() {
         let mut spec = world.script(id, script);
         spec.rootfs = RootFs::Layers(vec![world.dir.join("base"), layer]);
         spec.mounts = vec![Mount::bind(&volume, "/app")];
-        spec.project_mount = Some("/app".into());
+        spec.project = Some(naru_linux_containers::ProjectMounts {
+            dir: "/app".into(),
+            source: volume.clone(),
+            kept_dirs: vec!["".into()],
+        });
         spec
     };
     let server = world.run(spec("server", "v1", "until test -e /app/done; do sleep 0.05; done")).await;

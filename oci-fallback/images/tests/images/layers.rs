@@ -42,6 +42,8 @@ fn a_layer_has_all_that_an_archive_can_say() {
         symlink("lib", "usr/lib"),
         directory("usr/lib"),
         file("lib/through", b"inside"),
+        file("from-npm", b"")
+            .with(|header| (header.as_old_mut().uid, header.as_old_mut().gid) = ([0; 8], [0; 8])),
         file("twice", b"first"),
         file("twice", b"second"),
     ]);
@@ -54,7 +56,7 @@ fn a_layer_has_all_that_an_archive_can_say() {
     let su = stat("srv/su");
     assert_eq!((su.mode() & 0o7777, su.mtime(), su.mtime_nsec()), (0o4755, 1_700_000_000, 250_000_000));
     assert_eq!((stat("srv/same").ino(), su.nlink()), (su.ino(), 2));
-    assert_eq!(stat("srv/data").uid(), 70_000);
+    assert_eq!((stat("srv/data").uid(), stat("from-npm").uid()), (70_000, 0));
     let mut value = [0; 8];
     let length = rustix::fs::getxattr(layer.join("srv/data"), "user.a", &mut value).unwrap();
     assert_eq!(&value[..length], b"b");

@@ -1,6 +1,9 @@
 //! The layer with `Intl`, whose sources are in `interpreters/intl`. It is the same for all applications.
 
-use std::{fs, path::Path};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use anyhow::Context as _;
 
@@ -8,7 +11,6 @@ use crate::{
     advice::bundle::may_use_intl,
     build::{interpreter, javascript_interpreter},
     manifest::naru_toml::FILE_NAME,
-    program::FileLayer,
 };
 
 const SOURCES: &[(&str, &str)] = interpreter::embed![
@@ -26,12 +28,23 @@ const SOURCES: &[(&str, &str)] = interpreter::embed![
     "src/services.js"
 ];
 
-/// The layer, if `setting` asks for it, or else if the bundle `code` may use it. It is built with Node.js and npm, unless it is
-/// in the cache.
-pub async fn layer(setting: Option<bool>, code: &str) -> anyhow::Result<Option<FileLayer>> {
-    if !setting.unwrap_or_else(|| may_use_intl(code)) {
-        return Ok(None);
-    }
+/// The layer is not in the cache, and could not be built.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot prepare `Intl`")]
+pub struct MissingIntl;
+
+/// Whether `setting` asks for the layer, or else the bundle `code` may use it.
+pub fn is_wanted(setting: Option<bool>, code: &str) -> bool {
+    setting.unwrap_or_else(|| may_use_intl(code))
+}
+
+/// The layer's directory. It is built with Node.js and npm, unless it is in the cache.
+pub async fn prepare() -> anyhow::Result<PathBuf> {
+    prepare_for(Some(true)).await
+}
+
+/// As [`prepare`]. Without a `setting`, a build is announced as the result of a guess.
+pub async fn prepare_for(setting: Option<bool>) -> anyhow::Result<PathBuf> {
     let explain_and_build = async |dir: &Path| {
         if setting.is_none() {
             eprintln!(
@@ -40,8 +53,10 @@ pub async fn layer(setting: Option<bool>, code: &str) -> anyhow::Result<Option<F
         }
         build(dir).await
     };
-    let dir = interpreter::cached("JavaScript-Intl", SOURCES, explain_and_build).await?;
-    Ok(Some(FileLayer { source: dir.join("files"), target: "/intl".into() }))
+    Ok(interpreter::cached("JavaScript-Intl", SOURCES, explain_and_build)
+        .await
+        .context(MissingIntl)?
+        .join("files"))
 }
 
 async fn build(dir: &Path) -> anyhow::Result<()> {
@@ -55,9 +70,9 @@ async fn build(dir: &Path) -> anyhow::Result<()> {
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn the_setting_overrides_the_guess() {
-        assert!(layer(Some(false), "new Intl.Collator()").await.unwrap().is_none());
-        assert!(layer(None, "export default {}").await.unwrap().is_none());
+    #[test]
+    fn the_setting_overrides_the_guess() {
+        assert!(is_wanted(None, "new Intl.Collator()") && !is_wanted(Some(false), "new Intl.Collator()"));
+        assert!(is_wanted(Some(true), "export default {}") && !is_wanted(None, "export default {}"));
     }
 }

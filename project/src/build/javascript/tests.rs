@@ -101,7 +101,9 @@ fn a_setting_that_cannot_work_is_refused_by_name() {
             "",
             "A and B have one",
         ),
-        ("queues.producers = [{ binding = 'Q', queue = 'mail' }]", "", "the queue mail has no consumer"),
+        ("queues.producers = [{ binding = 'Q', queue = 'mail' }]", "send-to = ['a.b']", "add the queue mail"),
+        ("queues.producers = [{ binding = 'Q', queue = 'q' }]", "send-to = ['a.q', 'b.q']", "a.q or b.q"),
+        ("queues.producers = [{ binding = 'Q', queue = 'a.b.c' }]", "", "must be APPLICATION.QUEUE"),
         ("queues.consumers = [{ queue = 'mail' }]", "queues = [{ name = 'a' }]", "add the queue mail"),
         ("triggers.crons = ['* * * * *']", "schedules = []", "`triggers.crons`"),
         ("triggers.crons = ['0 0 L * *']", "", "\"0 0 L * *\""),
@@ -246,7 +248,7 @@ async fn a_wrangler_file_with_only_assets_is_a_static_site() {
     let (kind, dist) = (javascript(&root), root.join("dist"));
     let assets = Assets { dir: dist.clone(), fallback: Some(Fallback::NotFoundPage), ..Assets::default() };
     let parts = ImageParts { assets: Some(assets), ..ImageParts::default() };
-    assert!(kind.built().await.unwrap_err().to_string().contains("./dist does not exist"));
+    assert!(kind.built().unwrap_err().to_string().contains("./dist does not exist"));
     assert_eq!(kind.build().await.unwrap(), Built::Parts(parts));
     assert_eq!(kind.outputs(), [dist]);
     assert_eq!(kind.local_secrets(), None);

@@ -93,20 +93,49 @@ impl Go {
         let listed = process::output("go list", list.arg("./...")).await?;
         let programs = listed.lines().filter_map(|line| {
             let (module, dir) = line.split_once(' ')?;
-            Some((module.rsplit('/').next()?, Path::new(dir).canonicalize().ok()?))
+            Some((module, Path::new(dir).canonicalize().ok()?))
         });
         let (modules, dirs): (Vec<_>, Vec<_>) = programs.unzip();
-        let only = |names: &[&str]| {
-            let mut named = dirs.iter().filter(|dir| names.iter().any(|name| dir.ends_with(name)));
-            named.next().filter(|_| named.next().is_none())
-        };
-        let found = dirs.iter().find(|dir| dirs.len() == 1 || **dir == self.dir);
-        let found = found.or_else(|| only(&SERVER_DIRS)).or_else(|| only(&modules));
-        found.cloned().ok_or_else(|| {
+        server_among(&dirs, &self.dir, &modules).cloned().ok_or_else(|| {
             refusal(&format!(
                 "the module has {} programs that build without cgo, none is plainly its server, and naru.toml names none as `entry`",
                 dirs.len()
             ))
         })
+    }
+}
+
+/// The server among the directories of the programs of these `modules`, in the project at `root`.
+fn server_among<'a>(dirs: &'a [PathBuf], root: &Path, modules: &[&str]) -> Option<&'a PathBuf> {
+    let only = |names: &[&str]| {
+        let mut named = dirs.iter().filter(|dir| names.iter().any(|name| dir.ends_with(name)));
+        named.next().filter(|_| named.next().is_none())
+    };
+    // The path of a module may end with its major version, as in `example.com/shop/v2`.
+    let is_version = |part: &&str| part.strip_prefix('v').is_some_and(|number| number.parse::<u32>().is_ok());
+    let names: Vec<_> =
+        modules.iter().filter_map(|path| path.rsplit('/').find(|part| !is_version(part))).collect();
+    let found = dirs.iter().find(|dir| dirs.len() == 1 || *dir == root);
+    found.or_else(|| only(&SERVER_DIRS)).or_else(|| only(&names))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_server_is_at_the_top_or_has_a_usual_name_or_that_of_its_module() {
+        for (module, dirs, expected) in [
+            ("shop", "/p/cmd/seed", Some("/p/cmd/seed")),
+            ("shop", "/p/cmd/server /p", Some("/p")),
+            ("shop", "/p/cmd/shop /p/cmd/web", Some("/p/cmd/web")),
+            ("example.com/shop", "/p/cmd/seed /p/cmd/shop", Some("/p/cmd/shop")),
+            ("example.com/shop/v2", "/p/cmd/api /p/cmd/shop /p/cmd/web", Some("/p/cmd/shop")),
+            ("example.com/shop", "/p/cmd/seed /p/cmd/workshop", None),
+        ] {
+            let dirs: Vec<_> = dirs.split(' ').map(PathBuf::from).collect();
+            let found = server_among(&dirs, Path::new("/p"), &[module]);
+            assert_eq!(found.and_then(|dir| dir.to_str()), expected, "{dirs:?}");
+        }
     }
 }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, ensure};
 
 use super::{
+    babel::BabelFiles,
     files::{APP_DIR, Mapping},
     node_modules::{self, Dependencies},
 };
@@ -38,7 +39,8 @@ impl Node {
             packages::build_with_npm(&self.dir).await?;
         }
         let command = self.start_command()?;
-        let (mut layers, working_dir) = self.layers(&command, base).await?;
+        let code = Code::read(&self.dir)?;
+        let (mut layers, working_dir) = self.layers(&command, &code, base).await?;
         if let Some(add_on) = node_modules::check_add_ons(&layers, &base.architecture)? {
             let own = self.major_version().await?;
             ensure!(
@@ -59,7 +61,7 @@ impl Node {
             // It would take every request for HTTPS, and refuse the forms of any other origin.
             env.push(("PROTOCOL_HEADER", "x-forwarded-proto"));
         }
-        let port = self.port(&command, &Code::read(&self.dir)?).value;
+        let port = self.port(&command, &code).value;
         Ok(ServerParts {
             layers: layers.into(),
             entrypoint: vec![ENTRYPOINT.0.into()],
@@ -79,7 +81,12 @@ impl Node {
     }
 
     /// The layers of the packages and of the project, and the project's directory in them.
-    async fn layers(&self, command: &str, base: &BaseImage) -> anyhow::Result<([LayerEntries; 2], PathBuf)> {
+    async fn layers(
+        &self,
+        command: &str,
+        code: &Code,
+        base: &BaseImage,
+    ) -> anyhow::Result<([LayerEntries; 2], PathBuf)> {
         if command == NITRO_COMMAND {
             if let Some(warning) = file_rules::settings_warning(&self.dir) {
                 eprintln!("naru: warning: {warning}");
@@ -100,7 +107,12 @@ impl Node {
         }
         // Next.js loads its configuration again when it starts.
         let compiler = if self.dir.join("next.config.ts").is_file() { "typescript" } else { "" };
-        let used = format!("{command} {compiler} {}", framework_config::text(&self.dir, "next"));
+        let babel = BabelFiles::find(&self.dir, &self.package, command, code);
+        let used = format!(
+            "{command} {compiler} {} {}",
+            babel.packages.join(" "),
+            framework_config::text(&self.dir, "next")
+        );
         let dependencies = Dependencies::find(&self.dir, &used, &base.architecture)?;
         let mapping = dependencies.mapping();
         let working_dir = mapping.place(&self.dir)?;
@@ -110,7 +122,11 @@ impl Node {
                 working_dir.display()
             );
         }
-        Ok((dependencies.layers(&mapping).await?, working_dir))
+        let mut layers = dependencies.layers(&mapping).await?;
+        for file in babel.settings {
+            layers[1].insert(mapping.place(&file)?, LayerEntry::DatedFile(file));
+        }
+        Ok((layers, working_dir))
     }
 }
 

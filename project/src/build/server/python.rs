@@ -26,6 +26,10 @@ const DJANGO_HOSTS: (&str, &str) = (
     "/naru/naru_django_hosts.py",
     include_str!("../../../../interpreters/python/guest/naru_python/django_hosts.py"),
 );
+const DJANGO_STATIC: (&str, &str) = (
+    "/naru/naru_django_static.py",
+    include_str!("../../../../interpreters/python/guest/naru_python/django_static.py"),
+);
 const INSTALL: (&str, &str) = ("install.py", include_str!("../../../../interpreters/servers/install.py"));
 /// The modules that `install.py` shares with the build for WebAssembly.
 const MODULES: &[(&str, &str)] = interpreter::embed!["../../../../interpreters/python/host/":
@@ -46,7 +50,7 @@ impl Python {
         let found = selection::list(&installed, |path| path.ends_with("direct_url.json"))?;
         let packages = Mapping::new(&installed, PACKAGES_DIR).layer(found, LayerEntry::File)?;
         let mut own = Mapping::new(&self.dir, APP_DIR).project_layer(&self.dir)?;
-        for (path, text) in [SERVE, DJANGO_HOSTS] {
+        for (path, text) in [SERVE, DJANGO_HOSTS, DJANGO_STATIC] {
             own.insert(path.into(), LayerEntry::Script(text));
         }
         let parts = ServerParts {

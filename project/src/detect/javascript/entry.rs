@@ -66,7 +66,7 @@ pub fn find(dir: &Path, package: &Value, has_settings: bool) -> Option<PathBuf> 
         && (has_router || has_any(&ROUTERS) || has_any(&["fetch", "scheduled(", "queue("]))
         && !has_any(&LISTENERS);
     // A browser's service worker has such a listener, too.
-    let is_listener = has_settings
+    let is_listener = (has_settings || (package.is_null() && path == "index.js"))
         && !dir.join("index.html").is_file()
         && has_any(&["addEventListener(\"fetch\"", "addEventListener('fetch'"]);
     (is_handler || is_listener).then(|| path.into())

@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::read_package;
 use crate::{
     advice::server_code,
-    detect::Detected,
+    detect::{Detected, npm::depends_on},
     manifest::{
         naru_toml::{FILE_NAME, ProjectFile, named_assets},
         wrangler::Wrangler,
@@ -15,10 +15,22 @@ use crate::{
     tree::{Tree, read_keys},
 };
 
+const SVELTE_OUTPUT: &str = ".svelte-kit/cloudflare";
+
 /// Refuses one that has functions, or whose site no later kind would find. It never finds a project itself.
 pub fn detect(tree: &Tree, file: Option<&ProjectFile>) -> Detected {
     let dir = tree.dir();
-    let Some(path) = Wrangler::find(dir) else { return Ok(None) };
+    let Some(path) = Wrangler::find(dir) else {
+        let package = read_package(dir)?;
+        ensure!(
+            !depends_on(&package, "@sveltejs/adapter-cloudflare")
+                || depends_on(&package, "@sveltejs/adapter-static")
+                || named_assets(dir, file).is_some(),
+            "SvelteKit builds this project for Cloudflare, and it has no wrangler file: put `entry = \"{SVELTE_OUTPUT}/_worker.js\"` \
+             and `assets = \"{SVELTE_OUTPUT}\"` into {FILE_NAME}. It then has the bindings KV, DB and BUCKET"
+        );
+        return Ok(None);
+    };
     let keys = read_keys(&path)?;
     let Some(output) = keys.get("pages_build_output_dir").and_then(Value::as_str) else { return Ok(None) };
     let name = path.file_name().unwrap_or_default().display();
@@ -51,6 +63,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).unwrap();
         let error = || Plan::detect(dir.path()).err().map(|error| error.to_string());
+        write("package.json", r#"{"devDependencies": {"@sveltejs/adapter-cloudflare": "7"}}"#);
+        assert!(error().unwrap().contains("put `entry = \".svelte-kit/cloudflare/_worker.js\"`"));
         write("wrangler.toml", "pages_build_output_dir = 'public'");
         assert!(error().unwrap().contains("put `assets = \"public\"` into naru.toml"));
         write("naru.toml", "assets = 'public'");

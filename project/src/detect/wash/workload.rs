@@ -128,7 +128,7 @@ impl Resolver<'_> {
             secrets.remove(&name);
             match value {
                 Some(value) => _ = settings.env.insert(name, value),
-                None => _ = self.declared.unset.insert(name, "--env"),
+                None => _ = self.declared.unset.insert(name, "--env".into()),
             }
         }
         for (name, value) in
@@ -137,7 +137,7 @@ impl Resolver<'_> {
             settings.env.remove(&name);
             secrets.insert(name.clone());
             let Some(value) = value else {
-                self.declared.unset.insert(name, "--secret");
+                self.declared.unset.insert(name, "--secret".into());
                 continue;
             };
             let earlier = self.declared.secrets.insert(name.clone(), value.clone());

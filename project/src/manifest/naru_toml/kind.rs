@@ -51,3 +51,21 @@ impl fmt::Display for Kind {
         self.serialize(formatter)
     }
 }
+
+/// The program that runs a JavaScript handler.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Engine {
+    Interpreter,
+    Workerd,
+}
+
+impl Engine {
+    /// Its value for the key `engine`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Interpreter => "interpreter",
+            Self::Workerd => "workerd",
+        }
+    }
+}

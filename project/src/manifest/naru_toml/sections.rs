@@ -3,7 +3,7 @@
 use toml::{Table, Value};
 
 /// The keys that would give an environment the requests or the data of the top level.
-const NOT_INHERITED: [&str; 3] = ["hosts", "runtime-config", "tls-secret"];
+const NOT_INHERITED: [&str; 4] = ["hosts", "redirect-hosts", "runtime-config", "tls-secret"];
 /// Pairs of keys that exclude each other. A section that has one does not inherit the other.
 const ALTERNATIVES: [[&str; 2]; 4] =
     [["image", "build"], ["image", "assets"], ["image", "entry"], ["image", "start"]];
@@ -33,6 +33,7 @@ pub fn select(mut file: Table, environment: Option<&str>) -> Table {
     }
     // Another kind has another way to start.
     if section.get("kind").zip(file.get("kind")).is_some_and(|(own, inherited)| own != inherited) {
+        file.remove("engine");
         file.remove("entry");
         file.remove("start");
     }

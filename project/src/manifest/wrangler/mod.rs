@@ -6,7 +6,9 @@ mod cron; // Converts Cloudflare's expressions.
 pub mod environment; // Selects a section of the file.
 mod exposure; // The rules that also apply to images.
 pub mod keys; // Parses the file.
+mod objects; // Durable Objects and Workflows.
 mod other_keys; // The keys that are harmless, and those that are refused.
+mod rate_limits;
 mod routes; // `workers_dev` and `routes`.
 
 use std::{
@@ -28,7 +30,9 @@ use crate::{
 };
 pub use exposure::WorkerExposure;
 use keys::{Keys, binding_names, is_empty, take};
+pub use objects::WorkerdBindings;
 use other_keys::{OtherKeys, is_listed};
+pub use rate_limits::{Rate, RateLimit};
 
 /// The file in which a build names the wrangler file that it has written, relative to the project.
 pub const POINTER: &str = ".wrangler/deploy/config.json";
@@ -40,8 +44,11 @@ const DEFAULT_RETRIES: u16 = 3;
 /// The most attempts of a Queue. Cloudflare permits one more.
 const MAX_ATTEMPTS: i64 = 100;
 
+/// The harmless key for a 404 page beside a handler.
+const NOT_FOUND_PAGE: &str = "assets.not_found_handling (the handler gets these requests)";
+
 /// The settings of a wrangler file. Paths are relative to the project.
-#[derive(Default)]
+#[derive(Default, Clone)]
 pub struct Wrangler {
     pub path: PathBuf,
     /// The name at the top level, also for an environment.
@@ -60,10 +67,15 @@ pub struct Wrangler {
     pub assets_binding: Option<String>,
     /// The patterns of `run_worker_first`, if that is a list.
     pub worker_first: Vec<String>,
+    /// Only workerd follows it.
+    pub html_handling: Option<String>,
     pub kv_namespaces: Vec<Resource>,
     pub d1_databases: Vec<Resource>,
     pub r2_buckets: Vec<Resource>,
     pub hyperdrive: Vec<Resource>,
+    pub rate_limits: Vec<RateLimit>,
+    /// Its bindings are among the missing ones, too, until [`Wrangler::use_workerd`].
+    pub workerd: WorkerdBindings,
     pub producers: Vec<Producer>,
     pub consumers: Vec<Consumer>,
     pub crons: Vec<Cron>,
@@ -78,20 +90,21 @@ pub struct Wrangler {
     pub other_keys: OtherKeys,
 }
 
+#[derive(Clone)]
 pub struct BuildCommand {
     pub command: String,
     pub cwd: PathBuf,
 }
 
 /// Says how the files that match are imported.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct Rule {
     #[serde(rename = "type")]
     kind: RuleKind,
     globs: Vec<String>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 enum RuleKind {
     CommonJS,
     CompiledWasm,
@@ -111,7 +124,7 @@ struct ServiceBinding {
 }
 
 /// A KV namespace, a D1 database, an R2 bucket or a Hyperdrive configuration.
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 pub struct Resource {
     pub binding: String,
     pub bucket_name: Option<String>,
@@ -121,7 +134,7 @@ pub struct Resource {
     rest: Keys,
 }
 
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 pub struct Producer {
     pub binding: String,
     pub queue: String,
@@ -131,7 +144,7 @@ pub struct Producer {
     rest: Keys,
 }
 
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 pub struct Consumer {
     pub queue: String,
     /// In seconds.
@@ -142,6 +155,7 @@ pub struct Consumer {
     rest: Keys,
 }
 
+#[derive(Clone)]
 pub struct Cron {
     /// The name of its schedule.
     pub name: String,
@@ -242,6 +256,19 @@ impl Wrangler {
         settings
     }
 
+    /// Follows the keys that only workerd has.
+    pub fn use_workerd(&mut self) {
+        for name in std::mem::take(&mut self.bindings.on_workerd) {
+            self.bindings.missing.remove(&name);
+        }
+        self.other_keys.harmless.remove("assets.html_handling");
+        if self.other_keys.harmless.remove(NOT_FOUND_PAGE)
+            && let Some(assets) = &mut self.assets
+        {
+            assets.fallback = Some(Fallback::NotFoundPage);
+        }
+    }
+
     pub fn warnings(&self) -> Vec<String> {
         if self.other_keys.harmless.is_empty() {
             return Vec::new();
@@ -252,7 +279,15 @@ impl Wrangler {
     }
 
     fn take_all(&mut self, dir: &Path, mut keys: Keys, environment: Option<&str>) -> anyhow::Result<()> {
+        let own_names = [keys.get("name").and_then(Value::as_str).map(String::from), self.name.clone()];
+        let own_names: Vec<_> = own_names.iter().flatten().map(String::as_str).collect();
+        self.workerd = WorkerdBindings::take(&mut keys, &own_names, &mut self.other_keys)?;
         self.take_services(&mut keys, environment)?;
+        self.bindings.on_workerd = self.workerd.names().cloned().collect();
+        self.bindings.deleted_classes.clone_from(&self.workerd.deleted_classes);
+        self.bindings.renamed_classes.clone_from(&self.workerd.renamed_classes);
+        self.rate_limits = rate_limits::take_all(&mut keys)?;
+        self.bindings.route_hosts = routes::hosts(&keys);
         self.bindings.default_url = routes::take_default_url(&mut keys, &mut self.other_keys)?;
         let (mut version, mut secrets): (Keys, Keys) =
             (take(&mut keys, "version_metadata")?, take(&mut keys, "secrets")?);
@@ -305,11 +340,13 @@ impl Wrangler {
         let services: Vec<ServiceBinding> = take(keys, "services")?;
         for ServiceBinding { binding, service, environment, entrypoint, rest } in services {
             let application = environment::without_suffix(&service, selected);
-            if entrypoint.is_some_and(|name| name != "default") {
+            let is_own = service == own_name || self.name.as_deref() == Some(application);
+            if let Some(entrypoint) = entrypoint.filter(|name| name != "default") {
+                self.workerd.entrypoint_bindings.extend(is_own.then(|| (binding.clone(), entrypoint)));
                 self.bindings.missing.insert(binding, "services.entrypoint".into());
             } else if environment.is_some_and(|name| name != selected.unwrap_or("production")) {
                 self.bindings.missing.insert(binding, "services.environment".into());
-            } else if service == own_name || self.name.as_deref() == Some(application) {
+            } else if is_own {
                 self.own_services.push(binding);
             } else {
                 ensure!(
@@ -426,14 +463,13 @@ impl Wrangler {
         let dir: Option<PathBuf> = take(&mut keys, "directory")?;
         self.is_incomplete = dir.is_none();
         self.assets_binding = take(&mut keys, "binding")?;
+        self.html_handling = keys.get("html_handling").and_then(Value::as_str).map(String::from);
         let fallback = match take::<Option<String>>(&mut keys, "not_found_handling")?.as_deref() {
             None | Some("none") => None,
             Some("single-page-application") => Some(Fallback::SinglePageApplication),
             Some("404-page") if self.main.is_none() => Some(Fallback::NotFoundPage),
             Some("404-page") => {
-                self.other_keys
-                    .harmless
-                    .insert("assets.not_found_handling (the handler gets these requests)".into());
+                self.other_keys.harmless.insert(NOT_FOUND_PAGE.into());
                 None
             }
             Some(_) => bail!("`not_found_handling` must be single-page-application, 404-page or none"),

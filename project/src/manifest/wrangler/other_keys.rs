@@ -14,19 +14,18 @@ const IRRELEVANT_KEYS: &str = "$schema account_id zone_id id preview_id database
                                preview_urls previews keep_vars legacy_env migrations_table \
                                configPath userConfigPath topLevelName definedEnvironments targetEnvironment";
 
-/// Without these, a Worker has the same clients and the same data. The bindings to Durable Objects and containers are refused
-/// by their own names.
+/// Without these, a Worker has the same clients and the same data. The bindings to containers are refused by their own names.
 const HARMLESS_KEYS: &str = "base_dir build.upload find_additional_modules keep_names minify no_bundle node_compat \
                              pages_build_output_dir preserve_file_names python_modules type upload_source_maps webpack_config \
                              cache compliance_region first_party_worker limits placement usage_model \
                              logpush observability streaming_tail_consumers tail_consumers \
-                             cloudchamber containers exports migrations \
+                             cloudchamber containers \
                              assets.html_handling d1_databases.jurisdiction \
                              r2_buckets.jurisdiction queues.consumers.dead_letter_queue queues.consumers.max_batch_size \
                              queues.consumers.max_batch_timeout queues.consumers.type queues.consumers.visibility_timeout_ms";
 
 /// Dotted keys, without the section of the environment.
-#[derive(Default)]
+#[derive(Default, Clone)]
 pub struct OtherKeys {
     /// For a warning. Some are followed by a remark.
     pub harmless: BTreeSet<String>,

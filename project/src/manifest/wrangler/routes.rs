@@ -2,6 +2,8 @@
 //!
 //! Routes do not become hosts, since their names still lead to Cloudflare, and every environment would inherit them.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
 use super::{
@@ -26,13 +28,26 @@ pub fn take_default_url(keys: &mut Keys, others: &mut OtherKeys) -> anyhow::Resu
     Ok(if workers_dev == Some(false) { DefaultUrl::ReplacedByHosts } else { DefaultUrl::Allowed })
 }
 
+/// The hosts of the routes in `keys`.
+pub fn hosts(keys: &Keys) -> BTreeSet<String> {
+    let list = keys.get("routes").and_then(Value::as_array).into_iter().flatten();
+    let addresses = list.chain(keys.get("route")).map(address);
+    let hosts = addresses.filter_map(|address| address.split(['/', '*']).next());
+    hosts.filter(|host| !host.is_empty()).map(str::to_ascii_lowercase).collect()
+}
+
+/// The pattern without a scheme.
+fn address(route: &Value) -> &str {
+    let pattern = pattern(route);
+    pattern.split_once("://").map_or(pattern, |(_, address)| address)
+}
+
 fn pattern(route: &Value) -> &str {
     route.get("pattern").unwrap_or(route).as_str().unwrap_or_default()
 }
 
 fn has_all_paths(route: &Value) -> bool {
-    let pattern = pattern(route);
-    let address = pattern.split_once("://").map_or(pattern, |(_, address)| address);
+    let address = address(route);
     route["custom_domain"] == true
         || address.split_once('/').map_or(address.ends_with('*'), |(_, path)| path == "*")
 }

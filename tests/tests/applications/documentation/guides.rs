@@ -123,6 +123,44 @@ async fn the_guides_work_for_python_in_soak() {
     follow_the_guides_with_code(&mut reader, "Python").await;
 }
 
+#[tokio::test]
+async fn the_guide_to_several_services_works_in_soak() {
+    naru_test_needs::programs(&["node", "npm", "git", "python3"]);
+    build_interpreter();
+    let mut reader = reader_with_cargo().await;
+    enter_project(&mut reader, "js").await;
+    reader
+        .run("cd ..; git config --global user.name Kim; git config --global user.email kim@example.com", &[])
+        .await;
+    reader.follow(&guide("several-services")).await;
+}
+
+async fn platform_reader() -> Walkthrough {
+    naru_test_needs::root();
+    naru_test_needs::programs(&["node", "npm"]);
+    build_interpreter();
+    let mut reader = Walkthrough::new(0);
+    enter_project(&mut reader, "js").await;
+    reader.run("cd ..", &[]).await;
+    reader
+}
+
+#[tokio::test]
+async fn the_guide_to_a_platform_works() {
+    platform_reader().await.follow(&guide("platform")).await;
+}
+
+#[tokio::test]
+async fn the_guide_to_a_platform_serves_200_customers_in_soak() {
+    let (mut reader, guide) = (platform_reader().await, guide("platform"));
+    reader.follow(guide.split_once("[A stranger's project]").unwrap().0).await;
+    let write = "for n in {1..200}; do mkdir uploads/$n; sed s/Ann/$n/ uploads/ann/index.js >uploads/$n/index.js; done";
+    let publish = "seq 200 | xargs -P4 -IN node publish.mjs N uploads/N";
+    reader.run(&format!("{write}; {publish}"), &[]).await;
+    let greetings: Vec<_> = (1..=200).map(|number| format!("Hello from {number}")).collect();
+    reader.run("for n in {1..200}; do curl -s http://site.c-$n.localhost:8800; done", &greetings).await;
+}
+
 /// The only change to the page is that the CA is Pebble.
 #[tokio::test]
 async fn the_guide_to_https_works() {

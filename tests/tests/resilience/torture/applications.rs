@@ -8,7 +8,7 @@
 //! such as `Worker,Drain`.
 
 mod data;
-mod deployment;
+pub mod deployment;
 mod fault;
 mod traffic;
 

@@ -14,9 +14,10 @@ pub async fn check(kubectl: &Kubectl) {
     assert!(error.contains("two listeners have the same port, protocol and hostname"), "{error}");
 
     // Another definition is applied on the server side, as the upstream instructions say. It is not upgraded.
+    let revision = stored(kubectl, "tlsroutes")["metadata"]["annotations"][REVISION].take();
     let mut upstream = without_schema(kubectl, "tlsroutes");
     upstream["metadata"]["annotations"] =
-        json!({ "api-approved.kubernetes.io": "https://example.com/approval", REVISION: "1" });
+        json!({ "api-approved.kubernetes.io": "https://example.com/approval", REVISION: revision });
     until_released(kubectl, "tlsroutes").await;
     kubectl.run_with(&["apply", "--server-side", "-f", "-"], &upstream.to_string()).ok();
     kubectl.run(&["annotate", "crd/tlsroutes.gateway.networking.k8s.io", &format!("{REVISION}-")]).ok();

@@ -99,7 +99,7 @@ fn add_faulty(fixture: &Fixture<'_>) {
         ingress("pattern", &[("use-regex", "true")], "/(a", "one"),
         ingress("external", &[("proxy-buffering", "on")], "/", "outside"),
         ingress("site", &[], "/", "one"),
-        for_host("site", ingress("staff", &[("auth-url", "http://login.default.svc/")], "/admin", "one")),
+        for_host("site", ingress("staff", &[("auth-url", "http://login/")], "/admin", "one")),
     ]);
     assert_eq!(warnings.matches("has no effect").count(), 1, "{warnings}");
     assert!(warnings.contains("proxy-buffering") && warnings.contains("auth-url"), "{warnings}");

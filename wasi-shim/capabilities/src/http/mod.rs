@@ -1,5 +1,5 @@
 //! Outgoing wasi:http requests, 0.2 and 0.3. They are sent by the pod's network, or go to a component of the same
-//! application, to a queue, or to the container's static files.
+//! application, to a queue, or to the container's static files. The handshake of a WebSocket gets a connection of its own.
 //!
 //! Specification: <https://github.com/WebAssembly/WASI/tree/main/proposals/http>
 
@@ -22,8 +22,9 @@ use http_body_util::BodyExt;
 use naru_connections::BodyWith;
 use naru_records::{OpenSpan, Recording, method_name, truncated};
 use naru_wasm_engine::{
-    Capability, ConnectDeadline, ContainerContext, Environment, Guest, HttpBody, InputObserver, Linkers,
-    NetworkError, RequestLives, RequestScope, SettingsError, WASI_02, WASI_03, WeighHandle,
+    Capability, ConnectDeadline, ContainerContext, Environment, Guest, HANDSHAKE_MARKER, HttpBody,
+    InputObserver, Linkers, NetworkError, RequestLives, RequestScope, SettingsError, WASI_02, WASI_03,
+    WeighHandle,
 };
 use wasmtime::component::{Accessor, Resource};
 use wasmtime_wasi_http::{
@@ -278,6 +279,11 @@ async fn route(
             *request.uri_mut() = uri.map_err(|error| NetworkError::Other(error.to_string()))?;
             return application.call(None, depth, request).await;
         }
+    }
+    if request.headers().contains_key(HANDSHAKE_MARKER) {
+        let client = environment.websockets.get().and_then(Weak::upgrade);
+        let unavailable = || NetworkError::Other("only a handler of HTTP can open a WebSocket".into());
+        return client.ok_or_else(unavailable)?.open(&environment.egress, request).await;
     }
     environment.egress.send(request).await
 }

@@ -1,7 +1,7 @@
 //! `POST http://queue.naru.internal/NAME`: sends the body as a message to a queue of the cluster.
 //!
 //! Such a request never reaches the network. **Invariant:** 202 means that the message is durable. The guests of an application
-//! reach only its queues, since a name has no dot.
+//! reach only its queues and those of `send_to`, since no other name may have a dot.
 
 use std::sync::{Arc, OnceLock};
 
@@ -16,11 +16,15 @@ use naru_data_client::{
     },
 };
 use naru_wasm_engine::{Environment, HeldMemory, HttpBody, NetworkError, data_service};
+use naru_wasm_settings::ContainerSettings;
 
 pub const HOST: &str = "queue.naru.internal";
 
 /// The copies of a body that the host holds while it sends it.
 const BODY_COPIES: u64 = 3;
+
+const SEND_TO_RULE: &str =
+    "must be in `send-to` of naru.toml, and under `naru dev` that application must be a member";
 
 /// A container's client of the data store, from its first message on.
 #[derive(Default)]
@@ -48,13 +52,10 @@ impl Queues {
             return Ok(response);
         }
         let (body, _held) = read(environment, body).await?;
-        let owner = environment.settings.queue_owner.as_deref();
         Ok(match self.send(environment, name, &head.headers, body).await {
             Ok(id) => response(StatusCode::ACCEPTED, "application/json", format!("{{\"id\":\"{id}\"}}")),
             Err(error @ Error::NotFound(_)) => {
-                let remedy =
-                    if owner.is_some() { "add it to [[queues]] in naru.toml" } else { "create the Queue" };
-                fail(status_code(&error), format!("{error}; {remedy}"))
+                fail(status_code(&error), format!("{error}; {}", remedy(&environment.settings, name)))
             }
             Err(error) => fail(status_code(&error), error.to_string()),
         })
@@ -67,7 +68,7 @@ impl Queues {
         headers: &http::HeaderMap,
         body: Bytes,
     ) -> Result<Id, Error> {
-        let queue = object_name(environment.settings.queue_owner.as_deref(), name)?;
+        let queue = object_name(&environment.settings, name)?;
         let operation = send_operation(headers, body)?;
         let service = self.0.get_or_init(|| data_service(environment.host.clone()));
         match service.queue(&queue, operation).await? {
@@ -78,13 +79,30 @@ impl Queues {
 }
 
 /// The name of the Queue, as `naru_application::queue::queue_object_name` makes it.
-fn object_name(owner: Option<&str>, name: &str) -> Result<String, Error> {
-    if name.contains('.') || check_name("queue", name).is_err() {
+fn object_name(settings: &ContainerSettings, name: &str) -> Result<String, Error> {
+    if let Some(queue) = settings.send_to.get(name) {
+        return Ok(queue.clone());
+    }
+    if check_name("queue", name).is_err() {
         return Err(Error::Invalid(format!(
             "use http://{HOST}/NAME, with letters, digits and '-' in the name"
         )));
     }
-    Ok(owner.map_or_else(|| name.to_owned(), |owner| format!("{owner}.{name}")))
+    if name.contains('.') {
+        return Err(Error::Invalid(format!("another application's queue {SEND_TO_RULE}")));
+    }
+    Ok(settings.queue_owner.as_ref().map_or_else(|| name.to_owned(), |owner| format!("{owner}.{name}")))
+}
+
+/// What to do if the Queue behind `name` does not exist.
+fn remedy(settings: &ContainerSettings, name: &str) -> String {
+    if settings.send_to.contains_key(name) {
+        "deploy the application that handles it, and then this one again".into()
+    } else if settings.queue_owner.is_some() {
+        format!("add it to [[queues]] in naru.toml; another application's queue {SEND_TO_RULE}")
+    } else {
+        "create the Queue".into()
+    }
 }
 
 /// Reads a body, which counts as the container's memory. One that is too large is cut off a byte after the limit.
@@ -118,11 +136,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_name_leads_to_another_applications_queue_or_to_a_schedule() {
-        assert_eq!(object_name(Some("shop"), "mail"), Ok("shop.mail".into()));
-        assert_eq!(object_name(None, "mail"), Ok("mail".into()));
-        for name in ["", "bank.mail", "schedule.nightly", "bank%2email", "../mail", "mail/"] {
-            assert!(object_name(Some("shop"), name).is_err() && object_name(None, name).is_err(), "{name}");
+    fn no_name_leads_to_a_schedule_or_to_another_applications_queue_that_is_not_listed() {
+        let send_to = [("orders.mail", "orders.mail"), ("updates", "search.updates")];
+        let send_to = send_to.map(|(name, queue)| (name.into(), queue.into())).into();
+        let shop = ContainerSettings { queue_owner: Some("shop".into()), send_to, ..Default::default() };
+        let plain = ContainerSettings::default();
+        assert_eq!(object_name(&shop, "mail"), Ok("shop.mail".into()));
+        assert_eq!(object_name(&shop, "orders.mail"), Ok("orders.mail".into()));
+        assert_eq!(object_name(&shop, "updates"), Ok("search.updates".into()));
+        assert_eq!(object_name(&plain, "mail"), Ok("mail".into()));
+        for name in ["", "bank.mail", "orders.other", "schedule.nightly", "bank%2email", "../mail", "mail/"] {
+            assert!(object_name(&shop, name).is_err() && object_name(&plain, name).is_err(), "{name}");
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock, Weak};
 
 use futures::future::{BoxFuture, Shared};
-use http::{Request, Response, request::Parts};
+use http::{HeaderName, Request, Response, request::Parts};
 use naru_records::{Recording, SpanId};
 use naru_wasm_settings::ContainerSettings;
 use parking_lot::Mutex;
@@ -16,6 +16,9 @@ use super::{
     output::{LogStream, LogWriter, until_writable},
 };
 use crate::limits::{CpuAccount, FileThreads, MemoryAccount, OpenFiles, PoolShares, RequestQueue};
+
+/// Marks a WebSocket's handshake from or to a guest, since wasmtime hides `Upgrade` and `Connection`.
+pub const HANDSHAKE_MARKER: HeaderName = HeaderName::from_static("naru-upgrade");
 
 #[derive(Debug, Clone, Copy, Default, serde::Serialize, serde::Deserialize)]
 pub struct Limits {
@@ -55,6 +58,8 @@ pub struct ContainerContext {
     pub application: OnceLock<Weak<dyn Application>>,
     /// Set if the container has static files.
     pub assets: OnceLock<Weak<dyn AssetSource>>,
+    /// Set if the container serves HTTP.
+    pub websockets: OnceLock<Weak<dyn WebSocketClient>>,
     /// Set by a capability whose set-up outlasts the start. Commands, subscriptions and readiness wait for it, and the
     /// container exits if it fails, with this message.
     pub preparation: OnceLock<Shared<BoxFuture<'static, Result<(), String>>>>,
@@ -85,6 +90,17 @@ pub trait Application: Send + Sync {
 pub trait AssetSource: Send + Sync {
     /// Responds with a file or the fallback. The body is never compressed.
     async fn fetch(self: Arc<Self>, request: Parts) -> Response<HttpBody>;
+}
+
+/// Opens WebSockets for a container's guests. `docs/reference/websockets.md` has the contract.
+#[async_trait::async_trait]
+pub trait WebSocketClient: Send + Sync {
+    /// Sends a handshake to the host in the request's URI. After a 101, the two bodies carry the socket's frames.
+    async fn open(
+        self: Arc<Self>,
+        egress: &Egress,
+        request: Request<HttpBody>,
+    ) -> Result<Response<HttpBody>, NetworkError>;
 }
 
 impl ContainerContext {
@@ -118,6 +134,7 @@ impl ContainerContext {
             pod_messages: TaskTracker::new(),
             application: OnceLock::new(),
             assets: OnceLock::new(),
+            websockets: OnceLock::new(),
             preparation: OnceLock::new(),
             pool_shares: PoolShares::default(),
             socket_instances: TaskTracker::new(),

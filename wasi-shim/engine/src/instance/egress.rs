@@ -133,6 +133,12 @@ impl Egress {
         self.network.send(request).await
     }
 
+    /// Connects to the host in the URI of an HTTP request that needs a connection of its own.
+    pub async fn connect_for(&self, uri: &Uri) -> Result<Connection, NetworkError> {
+        let (scheme, host, port) = destination(uri);
+        self.connect(scheme, host, port).await
+    }
+
     /// Connects a backend as the pod would connect: with its DNS, Services, NetworkPolicies and source address.
     pub async fn connect(&self, scheme: &str, host: &str, port: u16) -> Result<Connection, NetworkError> {
         self.check(scheme, host, port)?;

@@ -32,7 +32,7 @@ mod running_task;
 
 pub use cluster_stores::{data_service, store_access};
 pub use connection_account::{ConnectionAccount, CountedConnection};
-pub use context::{Application, AssetSource, ContainerContext, Limits};
+pub use context::{Application, AssetSource, ContainerContext, HANDSHAKE_MARKER, Limits, WebSocketClient};
 pub use egress::{Connection, Egress};
 pub use environment::{CapabilityStates, Environment, FileOwner, Program, Streams, WeighHandle};
 pub use failure::{OutOfCpuTime, Termination, failure_of};

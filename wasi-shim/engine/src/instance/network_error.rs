@@ -42,6 +42,8 @@ pub enum CallLoop {
     TooDeep(CallChain),
     #[error("a loop of calls ({chain}) was stopped after {limit} recursive requests to this container")]
     TooWide { chain: CallChain, limit: u32 },
+    #[error("a loop of calls ({0}) was stopped at the handshake of a WebSocket")]
+    Handshake(CallChain),
 }
 
 impl NetworkError {

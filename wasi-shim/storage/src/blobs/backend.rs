@@ -66,6 +66,16 @@ pub trait Backend: Send + Sync {
     async fn container_created_at(&self, container: &ContainerName) -> Result<u64, BlobError>;
     async fn delete_empty_container(&self, container: &ContainerName) -> Result<(), BlobError>;
     async fn list(&self, container: &ContainerName) -> Result<Pages, BlobError>;
+    /// The first [`PAGE_NAMES`] names that follow `after` in the order of their bytes.
+    async fn names_after(
+        &self,
+        _container: &ContainerName,
+        _after: String,
+    ) -> Result<Vec<String>, BlobError> {
+        Err(BlobError::Rejected(
+            "a sorted listing needs blobs in the cluster's data store, not on a volume or in S3".into(),
+        ))
+    }
     async fn info(&self, path: &ObjectPath) -> Result<ObjectInfo, BlobError>;
     /// The size and the content of the part of an object that is in `range`, which is not empty.
     async fn get(&self, path: &ObjectPath, range: Range<u64>) -> Result<(u64, Chunks), BlobError>;

@@ -11,7 +11,7 @@ use naru_data_client::{
 use naru_wasm_engine::{ContainerContext, HeldMemory, MemoryAccount, data_service};
 
 use super::backend::{
-    Backend, BlobError, Chunks, ContainerName, ObjectInfo, ObjectPath, Pages, Precondition,
+    Backend, BlobError, Chunks, ContainerName, ObjectInfo, ObjectPath, PAGE_NAMES, Pages, Precondition,
 };
 use crate::memory;
 
@@ -131,6 +131,11 @@ impl Backend for ClusterBackend {
             }
         });
         Ok(stream::iter([Ok(first)]).chain(rest).boxed())
+    }
+
+    async fn names_after(&self, container: &ContainerName, after: String) -> Result<Vec<String>, BlobError> {
+        const { assert!(MAX_NAMES == PAGE_NAMES) };
+        self.page(container, Some(after)).await
     }
 
     async fn info(&self, path: &ObjectPath) -> Result<ObjectInfo, BlobError> {

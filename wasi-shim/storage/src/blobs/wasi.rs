@@ -1,4 +1,4 @@
-//! `wasi:blobstore@0.2.0-draft`, and `naru:blobstore`, which adds conditional writes for the JavaScript interpreter.
+//! `wasi:blobstore@0.2.0-draft`, and `naru:blobstore`, which adds conditional writes and sorted listings for the JavaScript interpreter.
 //!
 //! Specification: <https://github.com/WebAssembly/wasi-blobstore>
 
@@ -120,6 +120,9 @@ pub fn link<C: HasBlobs>(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     define_functions!(&mut linker.instance("naru:blobstore/conditions@0.1.0")?, {
         "write-data-if" => write_data_if,
     });
+    define_functions!(&mut linker.instance("naru:blobstore/listing@0.1.0")?, {
+        "names-after" => names_after,
+    });
     Ok(())
 }
 
@@ -216,6 +219,14 @@ async fn list_objects(guest: &mut Guest, (handle,): (Handle,)) -> BlobResult<Res
     let (blobs, container) = resolve(guest, &handle)?;
     let pages = blobs.traced("list", container.as_str(), blobs.list(&container)).await;
     new_handle(guest, pages.map(|pages| Listing::new(blobs, pages)))
+}
+
+async fn names_after(guest: &mut Guest, (handle, after): (Handle, String)) -> BlobResult<Vec<String>> {
+    if after.len() > 2 * MAX_PREFIX_BYTES {
+        return Ok(Err("the start of a listing is longer than any name".into()));
+    }
+    let (blobs, container) = resolve(guest, &handle)?;
+    Ok(blobs.traced("list", container.as_str(), blobs.backend.names_after(&container, after)).await)
 }
 
 async fn delete_object(guest: &mut Guest, (handle, name): (Handle, String)) -> BlobResult<()> {

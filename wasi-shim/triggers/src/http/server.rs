@@ -14,7 +14,8 @@ use http_body_util::BodyExt as _;
 use naru_connections::BodyWith;
 use naru_records::{CALL_CHAIN, CallChain, DELIVERY_TOKEN, is_reserved_path, take_client_header};
 use naru_wasm_engine::{
-    Admission, Application, HttpBody, ModuleKind, NetworkError, NoInstance, RequestEnd, RequestEvent,
+    Admission, Application, CallLoop, HttpBody, ModuleKind, NetworkError, NoInstance, RequestEnd,
+    RequestEvent,
 };
 use naru_wasm_settings::{RequestLimits, Triggers};
 
@@ -39,7 +40,7 @@ pub struct HttpServer {
     pub clients: Arc<Clients>,
     pub requests: AtomicU64,
     pub connections: Connections,
-    pub sockets: Sockets,
+    pub sockets: Arc<Sockets>,
     /// `None` for a plain component, which gets every request as it is.
     router: Option<Router>,
     assets: Option<Arc<Assets>>,
@@ -155,6 +156,9 @@ impl HttpServer {
         let chain = record.as_ref().map(|record| &record.call_context().chain);
         if let Some(Err(error)) = chain.map(|chain| self.loops.admit(chain, began)) {
             target = Target::Loop(error);
+        } else if let Some(chain) = chain.filter(|chain| link.is_some() && chain.is_near_limit()) {
+            // Such a chain would get an instance of its own, and there are few for sockets.
+            target = Target::Loop(CallLoop::Handshake(chain.clone()));
         }
         let mut response = match target {
             Target::Loop(error) => {

@@ -7,6 +7,7 @@ mod config; // Identity providers and their claim mappings.
 mod file;
 mod join;
 pub mod jwt;
+mod lent;
 mod oidc;
 mod providers;
 mod reviews; // Tokens that a webhook reviews.
@@ -21,6 +22,7 @@ pub use join::{
     JoinAttempt, JoinPurpose, JoinToken, ParseJoinPurposeError, ParseJoinTokenError, StoredToken,
     TokenUsedError,
 };
+pub use lent::LentToken;
 pub use oidc::OidcSettings;
 pub use reviews::TokenReviewSettings;
 pub use uses::{LAST_USED, TokenUse, TokenUses};
@@ -28,5 +30,6 @@ pub use uses::{LAST_USED, TokenUse, TokenUses};
 pub(super) use bootstrap::user as bootstrap_user;
 pub(super) use file::TokenFile;
 pub(super) use join::why_refused;
+pub(super) use lent::LentTokens;
 pub(super) use providers::Providers;
 pub(super) use reviews::TokenReviews;

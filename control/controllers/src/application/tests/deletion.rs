@@ -2,7 +2,11 @@
 
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, PersistentVolumeClaim};
-use naru_application::{Deletion, deletion::StoredData, names::FINALIZER};
+use naru_application::{
+    DataLayout, Deletion,
+    deletion::{StoredData, data_record},
+    names::{BOUND_STORES, FINALIZER},
+};
 use parking_lot::Mutex;
 
 use super::*;
@@ -112,6 +116,27 @@ fn by_default_the_data_is_kept_and_recorded() {
 }
 
 #[test]
+fn the_record_gets_the_layout_of_the_latest_application() {
+    for has_earlier_record in [false, true] {
+        let mut deleted = Deleted::new(false);
+        let cluster = &mut deleted.fixture.cluster;
+        if has_earlier_record {
+            cluster.add(data_record(
+                &web(),
+                &DataLayout { workflows: vec!["old".into()], ..DataLayout::default() },
+            ));
+        }
+        cluster.edit::<Application>("default", "web", |web| {
+            web.metadata.annotations = Some([(BOUND_STORES.into(), r#"["web.kv"]"#.into())].into());
+        });
+        assert!(deleted.is_gone_after(0));
+        let record = deleted.fixture.cluster.get::<ConfigMap>("default", "web-data");
+        let expected = DataLayout { bound_stores: ["web.kv".into()].into(), ..DataLayout::default() };
+        assert_eq!(DataLayout::new(None, Some(&record)), expected);
+    }
+}
+
+#[test]
 fn data_is_deleted_after_the_last_pod_apart_from_older_stores() {
     let mut deleted = Deleted::new(true);
     deleted.fixture.cluster.pods_terminate_slowly = true;
@@ -188,7 +213,7 @@ fn older_stores_are_recorded_before_anything_runs() {
         let inventories = Some(Inventories::new(Arc::new(FakeStores(Mutex::new(data)))));
         let (controller, mut fixture) = (Typed(Applications { store: None, inventories }), Fixture::new());
         if is_left_by_namesake {
-            fixture.cluster.add(naru_application::deletion::data_record(&web()));
+            fixture.cluster.add(data_record(&web(), &DataLayout::default()));
         }
         fixture.apply(json!({ "image": "v1" }));
         for _ in 0..3 {

@@ -29,7 +29,10 @@ fn requests(fixture: &mut Fixture) -> Vec<Value> {
     fixture.run_checking(|fixture| seen.borrow_mut().extend(annotated(fixture)));
     assert!(annotated(fixture).is_empty());
     assert!(fixture.ready().starts_with("Available"), "{}", fixture.ready());
-    seen.into_inner().into_values().map(|request| request["serving"].clone()).collect()
+    seen.into_inner()
+        .into_values()
+        .map(|request| request.get("server").unwrap_or(&request)["serving"].clone())
+        .collect()
 }
 
 fn deploy(fixture: &mut Fixture, image: &str, other: Value) -> Vec<Value> {
@@ -52,7 +55,7 @@ fn one_pod_of_a_new_version_gets_the_request_and_none_of_a_version_that_was_read
         ("v1", json!({})),
         ("v3", json!({ "firstRequest": false })),
         ("v4", json!({ "healthPath": "/up" })),
-        ("v5", json!({ "program": "Process" })),
+        ("v5", json!({ "program": "Process", "firstRequest": false })),
     ] {
         assert!(deploy(fixture, image, other.clone()).is_empty(), "{image} {other}");
     }
@@ -68,6 +71,14 @@ fn a_new_version_with_migrations_is_marked_even_without_a_request() {
     });
     let other = json!({ "firstRequest": false, "podTemplatePatch": { "spec": pod } });
     assert_eq!(deploy(fixture, "v2", other), [Value::Null]);
+}
+
+#[test]
+fn only_a_new_version_of_a_linux_server_has_its_start_checked() {
+    let server = json!({ "program": "Process" });
+    let fixture = &mut Fixture::with(spec("v1", server.clone()));
+    assert_eq!(deploy(fixture, "v2", server.clone()), ["web"]);
+    assert!(deploy(fixture, "v1", server).is_empty());
 }
 
 #[test]

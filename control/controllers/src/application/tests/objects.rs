@@ -41,7 +41,8 @@ fn changes_of_the_template_and_deletions_are_repaired_but_a_restart_stays() {
 #[test]
 fn a_template_that_a_webhook_changes_is_written_once() {
     let mut fixture = Fixture::with(json!({ "image": "v1" }));
-    fixture.apply(json!({ "image": "v2", "replicas": 1 }));
+    // The annotation for the check of its start would be removed by another write.
+    fixture.apply(json!({ "image": "v2", "replicas": 1, "firstRequest": false }));
     let mut writes = 0;
     for _ in 0..30 {
         let mut plan = fixture.cluster.plan(&APPLICATIONS, &key());
@@ -82,8 +83,7 @@ fn a_taken_name_or_host_is_refused_until_it_is_free() {
     assert_eq!(fixture.cluster.get::<Service>("default", "web"), foreign);
     assert!(fixture.pod_names().is_empty() && fixture.has_event("Refused"));
 
-    let spec =
-        json!({ "parentRefs": [{ "name": "default" }], "hostnames": ["web.localhost"], "rules": [{}] });
+    let spec = json!({ "parentRefs": [{ "name": "default", "namespace": "kube-system" }], "hostnames": ["web.localhost"], "rules": [{}] });
     let object = json!({ "metadata": named("older"), "spec": spec });
     fixture.write(Action::CreateResource { resource: ROUTES, object }.into());
     fixture.cluster.delete(&key_of::<Service>("default", "web"), &Delete::default());

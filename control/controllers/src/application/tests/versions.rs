@@ -254,3 +254,27 @@ fn a_version_from_before_the_default_seccomp_profile_keeps_its_pods_and_only_a_n
         assert_eq!(is_confined(&fixture), expected, "{spec}");
     }
 }
+
+#[test]
+fn pods_with_the_requests_of_an_earlier_release_stay_until_their_secrets_change() {
+    let requests = |fixture: &Fixture| {
+        json!(fixture.stable().spec.template)["spec"]["containers"][0]["resources"]["requests"].clone()
+    };
+    let mut fixture = Fixture::new();
+    // With a minimum, the template is that of the earlier release.
+    fixture.cluster.add(from::<k8s_openapi::api::core::v1::LimitRange>(json!({
+        "metadata": { "namespace": "default", "name": "bounds" },
+        "spec": { "limits": [{ "type": "Container", "min": { "cpu": "1m", "memory": "1" } }] },
+    })));
+    fixture
+        .deploy(json!({ "image": "v1", "program": "Stateless", "limits": { "cpu": "1", "memory": "64Mi" } }));
+    fixture
+        .cluster
+        .edit::<k8s_openapi::api::core::v1::LimitRange>("default", "bounds", |range| range.spec = None);
+    fixture.has_timer = true;
+    fixture.run();
+    assert_eq!(requests(&fixture), json!({ "cpu": "10m", "memory": "1Mi" }));
+    fixture.set_token("new");
+    fixture.run();
+    assert_eq!(requests(&fixture), json!({ "cpu": "0", "memory": "256Ki" }));
+}

@@ -28,6 +28,9 @@ use crate::{
 pub const USER_AGENT: &str = "kube-probe/1.37";
 /// The maximum size of the probe output included in an event, in bytes.
 const OUTPUT_LIMIT: usize = 1024;
+/// The age of a container up to which a TCP probe of its start waits for it to listen, instead of costing it a whole period.
+const LISTEN_WAIT: Duration = Duration::from_secs(2);
+const LISTEN_POLL: Duration = Duration::from_millis(10);
 const DELAYED: &str = "A probe waited for longer than its period, because the namespace has too many probes in flight on \
                        this node. Raise periodSeconds, or lower timeoutSeconds.";
 
@@ -115,8 +118,11 @@ impl Prober {
 
     /// The remaining initial delay. It counts from the container's start, even if the agent started later.
     fn first_delay(&self, timing: Timing) -> Duration {
-        let running = Timestamp::now().duration_since(self.started_at);
-        timing.initial_delay.saturating_sub(running.try_into().unwrap_or(Duration::ZERO))
+        timing.initial_delay.saturating_sub(self.age())
+    }
+
+    fn age(&self) -> Duration {
+        Timestamp::now().duration_since(self.started_at).try_into().unwrap_or(Duration::ZERO)
     }
 
     async fn attempt(&self, probe: &Probe, timing: Timing) -> ProbeResult {
@@ -125,6 +131,10 @@ impl Prober {
         } else if let Some(action) = &probe.tcp_socket {
             match port_of(&action.port, &self.container) {
                 Err(reason) => ProbeResult::Error(reason),
+                Ok(port) if action.host.is_none() && self.kind != ProbeKind::Liveness => {
+                    let wait = LISTEN_WAIT.saturating_sub(self.age()).min(timing.timeout).min(timing.period);
+                    tcp_within(wait, &self.pod_ip, port, timing.timeout).await
+                }
                 Ok(port) => tcp(action.host.as_deref().unwrap_or(&self.pod_ip), port, timing.timeout).await,
             }
         } else if let Some(action) = &probe.exec {
@@ -202,6 +212,18 @@ async fn tcp(host: &str, port: u16, timeout: Duration) -> ProbeResult {
             let address = join_host_port(host, port.into());
             ProbeResult::Failure(format!("dial tcp {address}: i/o timeout"))
         }
+    }
+}
+
+/// As [`tcp`], but repeats a failed attempt until `wait` has passed.
+async fn tcp_within(wait: Duration, host: &str, port: u16, timeout: Duration) -> ProbeResult {
+    let end = Instant::now() + wait;
+    loop {
+        let result = tcp(host, port, timeout).await;
+        if result.is_success() || Instant::now() + LISTEN_POLL >= end {
+            return result;
+        }
+        tokio::time::sleep(LISTEN_POLL).await;
     }
 }
 
@@ -358,6 +380,20 @@ mod tests {
                 open.push(stream);
             }
         }
+    }
+
+    #[tokio::test]
+    async fn a_probe_of_a_starting_container_waits_for_its_port() {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let (port, minute) = (socket.local_addr().unwrap().port(), Duration::from_mins(1));
+        assert!(!tcp_within(3 * LISTEN_POLL, "127.0.0.1", port, minute).await.is_success());
+        let listen = async {
+            tokio::time::sleep(3 * LISTEN_POLL).await;
+            socket.listen(1).unwrap()
+        };
+        let (result, _listener) = tokio::join!(tcp_within(minute, "127.0.0.1", port, minute), listen);
+        assert_eq!(result, ProbeResult::Success);
     }
 
     #[tokio::test]

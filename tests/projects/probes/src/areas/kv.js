@@ -1,6 +1,6 @@
 // Workers KV. Each probe has its own keys.
 
-import { each } from "../support.js";
+import { attempt, each } from "../support.js";
 
 const BYTES = Uint8Array.of(0, 104, 105, 255);
 const names = ({ keys }) => keys.map(({ name }) => name);
@@ -43,6 +43,7 @@ export const probes = {
         "a\n",
         "김😀",
         "__proto__",
+        ".naru/ready",
         7,
         null,
         undefined,
@@ -100,7 +101,7 @@ export const probes = {
       { ...first, cursor: typeof first.cursor },
       await KV.list({ prefix: "list/", cursor: first.cursor }),
       await each(
-        [...limits, { cursor: "" }, { cursor: null, unknown: 1 }, { prefix: "list/%" }, { prefix: "list/\ud83d" }],
+        [...limits, { cursor: "" }, { cursor: null, unknown: 1 }, { prefix: "list/%" }, { prefix: "list/é" }, { prefix: "list/\ud83d" }],
         async (options) => names(await KV.list({ prefix: "list/", ...options })),
       ),
     ];
@@ -114,9 +115,10 @@ export const probes = {
 
   largeValue: ({ env: { KV } }) => KV.put("large", new Uint8Array(2 << 20)),
 
+  blob: ({ env: { KV } }) => attempt(() => KV.put("blob", new Blob(["a"]))),
+
   limits: ({ env: { KV } }) =>
     each([
-      () => KV.put("limits", new Blob(["a"])),
       () => KV.put("limits", "a", { expirationTtl: 59 }),
       () => KV.get("absent", { cacheTtl: 1 }),
       async () => (await KV.get(Array(101).fill("absent"))).size,

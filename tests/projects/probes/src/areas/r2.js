@@ -61,7 +61,7 @@ export const probes = {
 
   keys: ({ env: { BUCKET } }) =>
     outcomes(
-      ["", "/", "k/../a//", "k/%", "k/%!%", "k/\n%0A", "k/김😀", 7, null, "l".repeat(1024), "l".repeat(1025)],
+      ["", "/", "k/../a//", "k/%", "k/%!%", "k/\n%0A", "k/김😀", "k/é\x7f\x85", 7, null, "l".repeat(1024), "l".repeat(1025)],
       async (key) => [
         (await BUCKET.put(key, "a")).key,
         (await BUCKET.list({ prefix: String(key), limit: 1 })).objects[0].key,

@@ -20,7 +20,7 @@ use super::{
     traffic::IDLE_APPLICATIONS,
 };
 
-const GATEWAY_PORT: u16 = 8800;
+pub const GATEWAY_PORT: u16 = 8800;
 /// The applications that get requests all the time.
 const BUSY_APPLICATIONS: [&str; 6] = ["hello", "counter", "caller", "bank", "album", "linux"];
 /// A server that exits at once on SIGTERM, as those of Go and Node.js do.
@@ -246,7 +246,7 @@ impl Deployment {
     }
 }
 
-async fn start_cluster(hosts: &mut [Host; 3]) {
+pub async fn start_cluster(hosts: &mut [Host; 3]) {
     let [first, others @ ..] = &mut *hosts;
     first.start(&first.server_arguments(&[]));
     first.server_is_ready().await;
@@ -261,7 +261,7 @@ async fn start_cluster(hosts: &mut [Host; 3]) {
 }
 
 /// Whether a pod or a node has the condition `Ready`.
-fn is_ready(object: &Value) -> bool {
+pub fn is_ready(object: &Value) -> bool {
     let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
     conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
 }

@@ -16,9 +16,10 @@ use bytes::Bytes;
 use contents::Contents;
 use file_type::FileType;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header, request::Parts};
+use naru_records::accepts_gzip;
 use naru_wasm_engine::{AssetSource, ContainerContext, HeldMemory, HttpBody};
 use naru_wasm_settings::{ASSET_INDEX, AssetFile, AssetSettings};
-use preconditions::{Selection, accepts_gzip, etag};
+use preconditions::{Selection, etag};
 pub use site::Resolution;
 use site::Site;
 

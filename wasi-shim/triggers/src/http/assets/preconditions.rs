@@ -1,4 +1,4 @@
-//! Evaluates the conditions, range and accepted encodings of a request (RFC 9110, sections 12.5.3, 13 and 14). Pure.
+//! Evaluates the conditions and the range of a request (RFC 9110, sections 13 and 14). Pure.
 //!
 //! Images keep no times, so dates are ignored.
 //!
@@ -6,8 +6,9 @@
 
 use std::ops::Range;
 
-use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
+use http::{HeaderMap, HeaderValue, Method, header};
 use http_range_header::{RangeUnsatisfiableError, parse_range_header};
+use naru_records::header_items;
 use naru_wasm_settings::AssetFile;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -39,12 +40,13 @@ pub fn select(method: &Method, headers: &HeaderMap, file: &AssetFile, allows_gzi
         }
     };
     if headers.contains_key(header::IF_MATCH)
-        && items(headers, header::IF_MATCH).all(|tag| form_of(tag).is_none())
+        && header_items(headers, header::IF_MATCH).all(|tag| form_of(tag).is_none())
     {
         return Selection::PreconditionFailed;
     }
     // Proxies that change the encoding make tags weak.
-    let cached = items(headers, header::IF_NONE_MATCH).find_map(|tag| form_of(tag.trim_start_matches("W/")));
+    let cached =
+        header_items(headers, header::IF_NONE_MATCH).find_map(|tag| form_of(tag.trim_start_matches("W/")));
     if let Some(is_gzip) = cached {
         return Selection::NotModified { is_gzip };
     }
@@ -59,21 +61,10 @@ pub fn select(method: &Method, headers: &HeaderMap, file: &AssetFile, allows_gzi
     }
 }
 
-pub fn accepts_gzip(headers: &HeaderMap) -> bool {
-    items(headers, header::ACCEPT_ENCODING).any(|item| {
-        let (coding, weight) = item.split_once(';').unwrap_or((item, "q=1"));
-        coding.trim().eq_ignore_ascii_case("gzip") && weight.bytes().any(|byte| matches!(byte, b'1'..=b'9'))
-    })
-}
-
-/// The items of a header that is a list.
-fn items(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
-    let lines = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
-    lines.flat_map(|line| line.split(',')).map(str::trim)
-}
-
 #[cfg(test)]
 mod tests {
+    use http::HeaderName;
+
     use super::*;
 
     fn headers(fields: &[(&'static str, &'static str)]) -> HeaderMap {
@@ -110,15 +101,6 @@ mod tests {
         ] {
             assert_eq!(get(&[("range", range), ("if-range", r#""ab""#)], true), expected, "{range}");
             assert_eq!(get(&[("range", range), ("if-range", r#""ab-gzip""#)], true), Selection::Whole);
-        }
-    }
-
-    #[test]
-    fn gzip_needs_a_weight_above_zero() {
-        for (codings, expected) in
-            [("br, GZIP", true), ("gzip; q=0.5", true), ("gzip;q=0.0", false), ("br", false)]
-        {
-            assert_eq!(accepts_gzip(&headers(&[("accept-encoding", codings)])), expected, "{codings}");
         }
     }
 }

@@ -57,7 +57,12 @@ impl Site {
             return None;
         }
         self.find(uri).or_else(|| {
-            headers.get("sec-fetch-mode").filter(|mode| mode.as_bytes() == b"navigate")?;
+            // Without HTTPS, browsers send no `Sec-Fetch-Mode`, and the other header only for a navigation.
+            let is_navigation = headers.get("sec-fetch-mode").map_or_else(
+                || headers.contains_key("upgrade-insecure-requests"),
+                |mode| mode.as_bytes() == b"navigate",
+            );
+            is_navigation.then_some(())?;
             self.application_page(uri, headers)
         })
     }

@@ -4,13 +4,13 @@
 
 use std::{mem, sync::Arc};
 
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri, header};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, header};
 use hyper::{
     body::{Body as _, Incoming},
     upgrade::OnUpgrade,
 };
-use naru_records::{CALL_CHAIN, MAX_MESSAGE_HEADER, truncated};
-use naru_wasm_engine::HttpBody;
+use naru_records::{MAX_MESSAGE_HEADER, truncated};
+use naru_wasm_engine::{HANDSHAKE_MARKER, HttpBody};
 use tokio_tungstenite::tungstenite::{
     Error, error::ProtocolError, handshake::server::create_response_with_body,
 };
@@ -20,8 +20,6 @@ use super::{
     socket::{Socket, Sockets},
 };
 
-/// Shows a handshake to the guest, since wasmtime hides `Upgrade` and `Connection`.
-const MARKER: HeaderName = HeaderName::from_static("naru-upgrade");
 /// The most bytes of a path in the log.
 const MAX_PATH: usize = 256;
 
@@ -64,8 +62,6 @@ impl Handshake {
             }
         };
         request.headers_mut().remove(header::CONTENT_LENGTH);
-        // A long chain would get an instance of its own, and there are few for sockets.
-        request.headers_mut().remove(CALL_CHAIN);
         let max_message =
             request.headers_mut().remove(MAX_MESSAGE_HEADER).and_then(|max| max.to_str().ok()?.parse().ok());
         copy_head(request);
@@ -109,8 +105,8 @@ impl InvalidHandshake {
 pub fn mark_handshake<B>(request: &mut Request<B>) -> Option<Arc<GuestLink>> {
     let link = GuestLink::of(request).cloned();
     match link {
-        Some(_) => request.headers_mut().insert(MARKER, HeaderValue::from_static("websocket")),
-        None => request.headers_mut().remove(MARKER),
+        Some(_) => request.headers_mut().insert(HANDSHAKE_MARKER, HeaderValue::from_static("websocket")),
+        None => request.headers_mut().remove(HANDSHAKE_MARKER),
     };
     link
 }

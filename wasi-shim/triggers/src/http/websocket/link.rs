@@ -101,6 +101,11 @@ impl GuestLink {
         self.inbound.lock().queue.remaining() >= WINDOW
     }
 
+    /// Whether the guest gets no more frames.
+    pub(super) fn is_closed(&self) -> bool {
+        self.inbound.lock().queue.is_closed()
+    }
+
     pub(super) fn poll_capacity(&self, context: &Context<'_>) -> Poll<()> {
         self.pump.register(context.waker());
         if self.is_full() { Poll::Pending } else { Poll::Ready(()) }

@@ -1,13 +1,14 @@
 //! WebSockets for handlers. After a 101, the two bodies of the request carry whole messages as unmasked frames, and the host
 //! does the rest of the protocol. `docs/reference/websockets.md` has the contract with guests.
+//! A socket that a guest opens is the same, with the bodies swapped.
 //!
 //! Invariants:
-//! - An open socket is a request in flight, without a turn in the request queue and without a timeout.
+//! - A client's open socket is a request in flight, without a turn in the request queue and without a timeout.
 //! - A guest that has accepted a socket reads exactly one close frame, whatever becomes of the client.
 //! - No message is dropped from a socket that stays open.
 //! - Every buffer counts towards the container's memory.
 //!
-//! Not here: extensions such as compression, and WebSockets over HTTP/2.
+//! Not here: extensions such as compression, WebSockets over HTTP/2, and TLS for those that guests open.
 
 mod budget; // The memory of buffers.
 mod decoder;
@@ -16,6 +17,7 @@ mod fault; // Close codes.
 pub mod fuzzing;
 mod handshake;
 mod link; // The guest's request body.
+mod outgoing; // The sockets that guests open.
 mod pump;
 mod queue;
 mod socket; // A socket within its container.

@@ -1,5 +1,7 @@
 //! Moves messages between a client's connection and a guest's two bodies, and closes the socket.
 //!
+//! If the guest has opened the socket, its server takes the place of the client, and its request body that of the response.
+//!
 //! Specification: <https://www.rfc-editor.org/rfc/rfc6455#section-7>
 
 use std::{
@@ -59,6 +61,8 @@ pub enum Closing {
 
 pub struct Pump<S> {
     stream: S,
+    /// Whether the guest has opened the socket.
+    is_outgoing: bool,
     /// `None` after its end. Polling it runs a WASI 0.2 guest.
     response: Option<HttpBody>,
     link: Arc<GuestLink>,
@@ -103,6 +107,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Pump<S> {
     ) -> Self {
         Self {
             stream,
+            is_outgoing: false,
             response: Some(response),
             link,
             from_client: Some(Decoder::new(Role::Server, budget.charge(), max_message)),
@@ -114,6 +119,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Pump<S> {
             heard_at: Instant::now(),
             is_write_blocked: false,
             has_input_ended: false,
+        }
+    }
+
+    /// A pump for a socket that the guest has opened.
+    pub fn outgoing(stream: S, request: HttpBody, link: Arc<GuestLink>, budget: &Arc<BufferBudget>) -> Self {
+        Self {
+            is_outgoing: true,
+            from_client: Some(Decoder::new(Role::Client, budget.charge(), None)),
+            outbound: FrameQueue::masked(budget.charge()),
+            ..Self::new(stream, request, link, budget, None)
         }
     }
 
@@ -169,7 +184,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Pump<S> {
             self.wait(SILENCE, own_frame.as_ref(), |pump| pump.outbound.remaining() == 0).await;
         }
         self.wait(CLIENT_REPLY, own_frame.as_ref(), |pump| pump.from_client.is_none()).await;
-        self.close_inbound(own_frame.or_else(|| Some(SocketFault::Lost.close_frame())));
+        if own_frame.is_some() {
+            self.close_inbound(own_frame);
+        }
+        self.disconnect().await;
+    }
+
+    /// Ends the connection, with no further frame.
+    pub async fn disconnect(&mut self) {
+        self.from_guest = None;
+        self.close_inbound(Some(SocketFault::Lost.close_frame()));
         let _ = self.stream.shutdown().await;
         // With unread input, the kernel would reset the connection, and the client might miss the close frame.
         self.wait(CLIENT_REPLY, None, |pump| pump.has_input_ended && pump.response.is_none()).await;
@@ -246,6 +270,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Pump<S> {
 
     /// Handles one frame of the guest, or reads more.
     fn poll_guest(&mut self, context: &mut Context<'_>) -> Step {
+        // The guest waits for a slow server, so that it can make its own client wait.
+        if self.is_outgoing && self.outbound.remaining() > 0 && !self.link.is_closed() {
+            return Poll::Pending;
+        }
         if let Some(decoder) = &mut self.from_guest
             && let Some(frame) = decoder.next_frame().map_err(SocketFault::of_handler)?
         {

@@ -1,4 +1,4 @@
-//! The unmasked frames that wait for the client, or for the guest.
+//! The frames that wait for the peer, or for the guest.
 
 use std::collections::VecDeque;
 
@@ -17,12 +17,18 @@ pub struct FrameQueue {
     size: usize,
     /// Whether no more frames are accepted.
     is_closed: bool,
+    /// Whether the frames are for a server.
+    is_masked: bool,
     charge: BufferCharge,
 }
 
 impl FrameQueue {
     pub fn new(charge: BufferCharge) -> Self {
-        Self { chunks: VecDeque::new(), taken: 0, size: 0, is_closed: false, charge }
+        Self { chunks: VecDeque::new(), taken: 0, size: 0, is_closed: false, is_masked: false, charge }
+    }
+
+    pub fn masked(charge: BufferCharge) -> Self {
+        Self { is_masked: true, ..Self::new(charge) }
     }
 
     /// Has no effect on a closed queue.
@@ -81,7 +87,8 @@ impl FrameQueue {
         }
     }
 
-    fn append(&mut self, frame: Frame) {
+    fn append(&mut self, mut frame: Frame) {
+        frame.header_mut().mask = self.is_masked.then(rand::random);
         let length = frame.len();
         let fits = self.chunks.back().is_some_and(|last| last.len() + length <= SHARED_CHUNK);
         let mut chunk = if fits { self.chunks.pop_back().unwrap_or_default() } else { Vec::new() };

@@ -28,7 +28,7 @@ const CLOSE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The WebSockets of one container.
 pub struct Sockets {
-    context: Arc<ContainerContext>,
+    pub(super) context: Arc<ContainerContext>,
     pub(super) budget: Arc<BufferBudget>,
     open: AtomicU32,
     /// The number of sockets that have been told to close.
@@ -46,9 +46,12 @@ pub struct Socket {
 }
 
 impl Sockets {
-    pub fn new(context: &Arc<ContainerContext>) -> Self {
+    pub fn new(context: &Arc<ContainerContext>) -> Arc<Self> {
         let (open, drained) = Default::default();
-        Self { context: context.clone(), budget: BufferBudget::new(context.memory.clone()), open, drained }
+        let budget = BufferBudget::new(context.memory.clone());
+        let sockets = Arc::new(Self { context: context.clone(), budget, open, drained });
+        context.websockets.get_or_init(|| Arc::<Self>::downgrade(&sockets));
+        sockets
     }
 
     /// Serves a socket until it has closed. `closing` is the token of its connection.

@@ -237,3 +237,28 @@ async fn a_guest_that_waits_for_the_body_before_it_responds_gets_an_empty_one() 
     assert!(link.0.clone().into_body().frame().await.is_none());
     assert!(!link.0.decide(true));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_guest_waits_for_a_slow_server_which_gets_masked_frames() {
+    const COUNT: usize = 8;
+    let budget = BufferBudget::new(Arc::new(MemoryAccount::new(256 * MIB as u64)));
+    let link = LinkOwner::new(budget.charge());
+    let ((mut server, stream), (guest, chunks)) = (tokio::io::duplex(64 << 10), mpsc::unbounded::<Vec<u8>>());
+    let body = StreamBody::new(chunks.map(|chunk| Ok(http_body::Frame::data(Bytes::from(chunk)))));
+    let mut pump = Pump::outgoing(stream, body.boxed_unsync(), link.0.clone(), &budget);
+    tokio::spawn(async move { pump.serve().await });
+    // This is more than a client may leave unread.
+    for _ in 0..COUNT {
+        guest.unbounded_send(frame(BINARY, &vec![7; MIB])).unwrap();
+    }
+    settle().await;
+    assert_eq!(guest.len(), COUNT - 1);
+
+    let header = header(BINARY, 0x80, MIB);
+    let mut read = vec![0; header.len() + 4 + MIB];
+    for _ in 0..COUNT {
+        server.read_exact(&mut read).await.unwrap();
+        let (mask, payload) = read.strip_prefix(&header[..]).unwrap().split_at(4);
+        assert_eq!(payload[..4], mask.iter().map(|byte| byte ^ 7).collect::<Vec<_>>());
+    }
+}

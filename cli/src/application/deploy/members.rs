@@ -1,0 +1,224 @@
+//! Deploys the members of a project as one.
+//!
+//! All are built and checked before any is changed. They then roll out one after the other. If one fails, the others go back.
+
+mod queues; // The queues that members send to.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use naru_application::{
+    Addresses, Application, Exposure, commits,
+    names::{ApplicationName, COMMITS},
+    rollback::record_return,
+};
+use naru_model::Object as _;
+use naru_project::{DeploymentArgs, Member};
+use naru_routing::entrance::Entrance;
+use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
+
+use self::queues::EarlyQueues;
+use super::{Connection, Prepared, Writes, prepare, writes};
+use crate::{
+    application::{
+        api::{self, ApplicationApi},
+        delete,
+        progress::Goal,
+        rollout, withdrawal,
+    },
+    args::DeployArgs,
+    output,
+};
+
+/// A member that this command has written.
+struct Change<'a> {
+    api: &'a ApplicationApi,
+    before: Option<&'a Application>,
+    written: Application,
+}
+
+pub async fn deploy(
+    args: &DeployArgs,
+    connection: &Connection,
+    members: &[Member],
+    interrupt: &CancellationToken,
+) -> anyhow::Result<()> {
+    ensure!(
+        args.name.is_none()
+            && args.canary.is_none()
+            && args.login.username.is_none()
+            && args.settings == DeploymentArgs::default(),
+        "this project has members, and a flag with a setting, a name or a canary is for one application: put the setting into \
+         a member's naru.toml, or deploy that member's directory"
+    );
+    let mut all = interrupt
+        .run_until_cancelled(prepare_all(args, connection, members))
+        .await
+        .context("interrupted")??;
+    if args.dry_run {
+        return writes::print(all.iter().map(|prepared| &prepared.writes), args.output);
+    }
+    // Login services and private members come first, since the others call them.
+    let logins = all.iter().flat_map(|prepared| &prepared.writes.application.spec.logins);
+    let login_services: BTreeSet<_> = logins.filter_map(|login| login.service.clone()).collect();
+    all.sort_by_key(|Prepared { writes: Writes { application, .. }, .. }| {
+        application.spec.expose.unwrap_or_default() == Exposure::Public
+            && !login_services.contains(application.name())
+    });
+    let (mut changes, mut early_queues) = (Vec::new(), EarlyQueues::default());
+    let reports = match roll_out_all(&all, &mut changes, &mut early_queues, interrupt).await {
+        Ok(reports) => reports,
+        Err(error) if interrupt.is_cancelled() => {
+            return Err(error.context("some members may be changed, and others not: repeat the command"));
+        }
+        Err(error) => {
+            let error = go_back(&changes, error).await;
+            if let Err(error) = early_queues.delete().await {
+                eprintln!("naru: {}", output::sentence(&error));
+            }
+            return Err(error);
+        }
+    };
+    if args.output.is_some() {
+        return output::say(format_args!("{:#}", json!({ "members": reports })));
+    }
+    let width = members.iter().map(|member| member.name.len()).max().unwrap_or_default();
+    reports.iter().try_for_each(|report| {
+        let text = |field: &str| report[field].as_str().unwrap_or_default();
+        let state = if report["changed"] == true { "deployed " } else { "unchanged" };
+        let line =
+            format!("{:width$}  {state}  version {}  {}", text("name"), report["version"], text("url"));
+        output::say(output::printable(line.trim_end(), &[]))
+    })
+}
+
+async fn prepare_all(
+    args: &DeployArgs,
+    connection: &Connection,
+    members: &[Member],
+) -> anyhow::Result<Vec<Prepared>> {
+    let names: BTreeSet<_> = members.iter().map(|member| member.name.as_str()).collect();
+    let (mut all, queues) = (Vec::new(), queues::declared(members));
+    for member in members {
+        let prepared = prepare(args, connection, &member.source, &names, &queues).await;
+        all.push(prepared.with_context(|| format!("nothing was deployed, because of {}", member.name))?);
+    }
+    check_addresses(all.iter().map(|prepared| &prepared.writes.application))?;
+    queues::check(&all)?;
+    Ok(all)
+}
+
+/// The cluster has checked each member against what is deployed, but not against the others.
+fn check_addresses<'a>(applications: impl Iterator<Item = &'a Application>) -> anyhow::Result<()> {
+    let mut owners = BTreeMap::new();
+    for application in applications {
+        let name =
+            ApplicationName { namespace: application.namespace().into(), name: application.name().into() };
+        for address in Addresses::new(&name, &application.spec, &Entrance::default()).all() {
+            if let Some(other) =
+                owners.insert(address.clone(), application.name()).filter(|other| *other != name.name)
+            {
+                bail!(
+                    "the members {other} and {} both have {address}: give one another host or path",
+                    name.name
+                );
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the reports, once all members serve.
+async fn roll_out_all<'a>(
+    all: &'a [Prepared],
+    changes: &mut Vec<Change<'a>>,
+    early_queues: &mut EarlyQueues<'a>,
+    interrupt: &CancellationToken,
+) -> anyhow::Result<Vec<Value>> {
+    interrupt.run_until_cancelled(early_queues.create(all)).await.context("interrupted")??;
+    let mut reports = Vec::new();
+    for prepared in queues::in_order(all) {
+        reports.push(roll_out(prepared, changes, interrupt).await?);
+    }
+    Ok(reports)
+}
+
+/// Returns the report, once the member serves.
+async fn roll_out<'a>(
+    prepared: &'a Prepared,
+    changes: &mut Vec<Change<'a>>,
+    interrupt: &CancellationToken,
+) -> anyhow::Result<Value> {
+    let (api, before) = (prepared.api(), prepared.before.as_ref());
+    let unchanged = before.filter(|before| !prepared.writes.changes(before));
+    let (application, secrets_version) = if let Some(before) = unchanged {
+        (before.clone(), None)
+    } else {
+        let (written, secrets_version) =
+            interrupt.run_until_cancelled(prepared.write()).await.context("interrupted")??;
+        changes.push(Change { api, before, written: written.clone() });
+        (written, secrets_version)
+    };
+    let goal =
+        Goal { written: &application, secrets_version: secrets_version.as_deref(), is_version_fixed: true };
+    let served = rollout::complete(api, &goal, None).await?;
+    if let Some(list) =
+        prepared.commit.as_deref().and_then(|commit| commits::record(&served.application, commit))
+    {
+        api.patch(&served.application, json!({ "metadata": { "annotations": { COMMITS: list } } })).await?;
+    }
+    Ok(served.report(unchanged.is_none()))
+}
+
+/// Undoes all changes, the last one first. Returns the command's error, which says what became of them.
+async fn go_back(changes: &[Change<'_>], error: anyhow::Error) -> anyhow::Error {
+    if changes.is_empty() {
+        return error.context("nothing was deployed");
+    }
+    eprintln!("naru: {}", output::sentence(&error));
+    let mut stuck = Vec::new();
+    for change in changes.iter().rev() {
+        if let Err(error) = change.undo().await {
+            eprintln!("naru: {}", output::sentence(&error));
+            stuck.push(change.written.name());
+        }
+    }
+    if stuck.is_empty() {
+        anyhow!("the deployment has failed, and all members are as before, apart from changes to their data")
+    } else {
+        anyhow!("the deployment has failed, and {} could not go back: see `naru status`", stuck.join(", "))
+    }
+}
+
+impl Change<'_> {
+    async fn undo(&self) -> anyhow::Result<()> {
+        let (api, name) = (self.api, self.written.name());
+        let live = api.existing().await?;
+        ensure!(
+            live.spec == self.written.spec,
+            "somebody else has changed {name} meanwhile, so it stays as it is"
+        );
+        let Some(before) = self.before else {
+            eprintln!("naru: removing {name}, which is new");
+            api.delete(&live).await?;
+            return delete::finalized(api, Some(&live)).await;
+        };
+        eprintln!("naru: returning {name} to what it was");
+        let live = rollout::observed(api, live).await?;
+        let mut wanted = Application { spec: before.spec.clone(), ..live.clone() };
+        // The earlier spec may have had a version that never served.
+        if let Some(record) = before.status.as_ref().and_then(|status| status.record(status.version?)) {
+            (wanted.spec.version, wanted.spec.canary) = (record.version.clone(), None);
+            record_return(&mut wanted, record);
+        }
+        api::copy_annotations(before.metadata.annotations.as_ref(), &mut wanted);
+        withdrawal::record(&live.spec, &mut wanted);
+        let written = api.write(&wanted).await?;
+        if before.serving().is_none() || before.spec.stopped {
+            return Ok(());
+        }
+        let goal = Goal { written: &written, secrets_version: None, is_version_fixed: true };
+        rollout::complete(api, &goal, None).await.map(drop)
+    }
+}

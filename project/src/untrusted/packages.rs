@@ -1,0 +1,75 @@
+//! Installs the `dependencies` of a stranger's `package.json`, only from the operator's registry, and without scripts.
+
+use std::{fs, path::Path};
+
+use anyhow::{Context as _, ensure};
+use serde_json::Map;
+use tokio::process::Command;
+use walkdir::WalkDir;
+
+use super::confinement::Confinement;
+use crate::{
+    build::{OTHER_LOCKS, query, run_tool},
+    detect::javascript::read_package,
+};
+
+const LOCK: &str = "package-lock.json";
+/// The keys of `package.json` that decide about the packages of a bundle.
+const KEYS: [&str; 3] = ["dependencies", "optionalDependencies", "overrides"];
+const FLAGS: [&str; 12] = [
+    "--allow-directory=none",
+    "--allow-file=none",
+    "--allow-git=none",
+    "--allow-remote=none",
+    "--cache=cache",
+    "--ignore-scripts",
+    "--loglevel=error",
+    "--no-audit",
+    "--no-bin-links",
+    "--no-fund",
+    "--no-update-notifier",
+    "--prefix=.",
+];
+
+/// Gives the copy in `dir` its `node_modules`, unless it has brought them. npm works in the new directory `work`, and so sees
+/// neither the project's `.npmrc` nor its workspaces.
+pub async fn install(dir: &Path, work: &Path) -> anyhow::Result<()> {
+    let package = read_package(dir)?;
+    if dir.join("node_modules").exists() || package["dependencies"].as_object().is_none_or(Map::is_empty) {
+        return Ok(());
+    }
+    let has_lock = dir.join(LOCK).is_file();
+    if let Some((lock, _)) = OTHER_LOCKS.iter().find(|(lock, _)| !has_lock && dir.join(lock).exists()) {
+        anyhow::bail!(
+            "only npm installs its packages, and that would ignore {lock}: add {LOCK} or node_modules"
+        );
+    }
+    fs::create_dir(work)?;
+    let lists: Map<_, _> =
+        KEYS.iter().filter_map(|key| Some(((*key).to_owned(), package.get(key)?.clone()))).collect();
+    fs::write(work.join("package.json"), serde_json::to_vec(&lists)?)?;
+    if has_lock {
+        fs::copy(dir.join(LOCK), work.join(LOCK))?;
+    }
+    // An older npm would ignore the flags.
+    let default = query(work, "npm", &["config", "get", "allow-directory"]).await;
+    ensure!(
+        default.is_some_and(|value| ["all", "root", "none"].contains(&value.trim())),
+        "its packages need an npm that has the setting `allow-directory`: install the latest"
+    );
+    eprintln!("naru: installing the packages of package.json, without their scripts");
+    let mut npm = Command::new("npm");
+    npm.arg("install").args(FLAGS).env("TMPDIR", work).current_dir(work);
+    Confinement::for_installer(work).run(async move || run_tool("npm install", &mut npm).await).await?;
+    let installed = work.join("node_modules");
+    // npm follows a lock file's links to directories, whatever its flags say.
+    for entry in WalkDir::new(&installed).follow_root_links(false) {
+        let entry = entry.context("npm has installed nothing")?;
+        ensure!(
+            !entry.path_is_symlink(),
+            "{LOCK} makes {} a link: use a package of the registry",
+            entry.path().strip_prefix(work)?.display()
+        );
+    }
+    Ok(fs::rename(installed, dir.join("node_modules"))?)
+}

@@ -4,6 +4,7 @@
 owner: the application, which the database records. `null` under `naru dev` and `naru run`.
 entry: `module`, `module:name` or `module:factory()`. The server's settings count, and `manage.py` may load others.
 manage: the project's `manage.py`, if a Dockerfile has built the image and may have put it anywhere.
+digest: that of the words of `manage`, joined by spaces.
 
 Django is imported late, because the image may lack it.
 """
@@ -11,12 +12,14 @@ Django is imported late, because the image may lack it.
 from __future__ import annotations
 
 import glob
+import hashlib
 import importlib
 import json
 import os
 import runpy
 import sys
 import tempfile
+from collections.abc import Iterator
 
 # Django ignores the records of an app that it does not know.
 OWNER_APP = "naru"
@@ -25,12 +28,28 @@ OWN_RELEASE = 'put `release = "python manage.py migrate"` at the top of naru.tom
 DECLINE = "to deploy all the same, give `--unset release`"
 
 
+def has_digest(path: str, digest: str | None) -> bool:
+    try:
+        with open(path, "rb") as file:
+            return digest == "sha256:" + hashlib.sha256(b" ".join(file.read().split())).hexdigest()
+    except OSError:
+        return False
+
+
+def find_script(manage: str, digest: str | None) -> str:
+    """Outside the working directory, only the project's own file counts: an image may have other Django projects."""
+
+    def search(*patterns: str) -> Iterator[str]:
+        return (path for pattern in patterns for path in sorted(glob.glob(pattern)))
+
+    near = search(glob.escape(manage), "manage.py", "*/manage.py", "*/*/manage.py")
+    far = (path for path in search("/*/manage.py", "/*/*/manage.py", "/*/*/*/manage.py") if has_digest(path, digest))
+    return os.path.abspath(next(near, None) or next(far, manage))
+
+
 def load(entry: str | None, manage: str | None) -> bool:
     """Sets Django up as the server does. Returns whether the project uses it."""
     if manage:
-        patterns = [glob.escape(manage), "manage.py", "*/manage.py", "*/*/manage.py", "/*/manage.py", "/*/*/*/manage.py"]
-        found = (path for pattern in patterns for path in sorted(glob.glob(pattern)))
-        manage = os.path.abspath(next(found, manage))
         os.chdir(os.path.dirname(manage))
         sys.path.insert(0, os.getcwd())
     if entry:
@@ -131,7 +150,8 @@ def migrate(owner: str | None, generated: list[str]) -> None:
     call_command("migrate", interactive=False)
 
 
-def main(owner: str | None, entry: str | None, manage: str | None) -> None:
+def main(owner: str | None, entry: str | None, manage: str | None, digest: str | None = None) -> None:
+    manage = manage and find_script(manage, digest)
     try:
         if not load(entry, manage):
             return

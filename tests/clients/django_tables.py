@@ -1,5 +1,6 @@
 """Runs Naru's default release command on small Django projects: `django_tables.py DIRECTORY_OF_WHEELS`."""
 
+import hashlib
 import json
 import os
 import sqlite3
@@ -37,6 +38,7 @@ class DefaultRelease(unittest.TestCase):
         self.addCleanup(directory.cleanup)
         self.root = Path(directory.name)
         self.site, self.database = self.root / "site", self.root / "db"
+        self.working_dir = self.root
         for name, text in FILES.items():
             (self.site / name).parent.mkdir(parents=True, exist_ok=True)
             (self.site / name).write_text(text)
@@ -51,10 +53,11 @@ class DefaultRelease(unittest.TestCase):
         self.assertEqual(code, 0, output)
 
     def release(self, code: int, text: str = "", owner: str | None = "a/web", manage: str | None = None) -> None:
-        options = json.dumps({"owner": owner, "entry": None if manage else "wsgi:application", "manage": manage})
+        digest = "sha256:" + hashlib.sha256(" ".join(FILES["manage.py"].split()).encode()).hexdigest()
+        options = json.dumps({"owner": owner, "entry": None if manage else "wsgi:application", "manage": manage, "digest": digest})
         launcher = ["sh", str(SERVERS / "django_python.sh")] if manage else [sys.executable, "-c"]
         script = (SERVERS / "django_tables.py").read_text()
-        found, output = self.execute([*launcher, script, options], self.root if manage else self.site)
+        found, output = self.execute([*launcher, script, options], self.working_dir if manage else self.site)
         self.assertEqual(found, code, output)
         self.assertIn(text, output)
 
@@ -104,6 +107,17 @@ class DefaultRelease(unittest.TestCase):
         self.assertIn("username", self.columns())
         (self.site / "manage.py").unlink()
         self.release(0, "nothing is migrated", manage="backend/manage.py")
+
+    def test_outside_the_working_directory_only_the_own_manage_py_runs(self) -> None:
+        self.working_dir = self.root / "empty"
+        self.working_dir.mkdir()
+        (self.root / "other").mkdir()
+        (self.root / "other/manage.py").write_text("raise SystemExit('another project')")
+        (self.site / "manage.py").write_text(FILES["manage.py"], newline="\r\n")
+        self.release(0, manage="manage.py")
+        self.assertIn("username", self.columns())
+        (self.site / "manage.py").unlink()
+        self.release(0, "cannot be loaded (FileNotFoundError", manage="manage.py")
 
     def test_a_file_outside_any_volume_is_refused(self) -> None:
         self.database = Path("/no-volume/db")

@@ -53,11 +53,12 @@ pub fn fit_django_release(merged: &mut Merged, inputs: &Inputs, target: &Target<
     let is_wanted = !is_declined && !migrates && (had_default || !has_served);
     let Some(setup) = inputs.django_setup.as_ref().filter(|_| is_wanted) else { return };
     let ApplicationName { namespace, name } = target.name;
-    let (launcher, entry, manage) = match setup {
-        DjangoSetup::Entry(entry) => (vec!["python", "-c"], Some(entry), None),
-        DjangoSetup::Dockerfile { module, manage } => {
-            (vec!["sh", "-c", DJANGO_PYTHON, "sh"], module.as_ref(), Some(manage))
-        }
+    let (launcher, mut options) = match setup {
+        DjangoSetup::Entry(entry) => (vec!["python", "-c"], json!({ "entry": entry, "manage": null })),
+        DjangoSetup::Dockerfile { module, manage, digest } => (
+            vec!["sh", "-c", DJANGO_PYTHON, "sh"],
+            json!({ "entry": module, "manage": manage, "digest": digest }),
+        ),
         DjangoSetup::Unknown { reason } => {
             merged.warn(format!(
                 "nothing runs Django's `migrate` for {name}, since {reason}: put that command into `release` in naru.toml"
@@ -65,8 +66,8 @@ pub fn fit_django_release(merged: &mut Merged, inputs: &Inputs, target: &Target<
             return;
         }
     };
-    let owner = target.existing.map(|_| format!("{namespace}/{name}"));
-    let options = json!({ "owner": owner, "entry": entry, "manage": manage }).to_string();
+    options["owner"] = target.existing.map(|_| format!("{namespace}/{name}")).into();
+    let options = options.to_string();
     version.release =
         launcher.into_iter().chain([DJANGO_TABLES, options.as_str()]).map(String::from).collect();
     if !had_default {

@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use naru_oci_fallback::content_digest;
+
 use crate::{
     advice::{
         code::Code,
@@ -20,8 +22,9 @@ const MAX_DEPTH: usize = 4;
 pub enum DjangoSetup {
     /// Naru starts the server with this `module:name`.
     Entry(String),
-    /// Both are guesses: the server's module, and the path of `manage.py` in the project.
-    Dockerfile { module: Option<String>, manage: String },
+    /// Both are guesses: the server's module, and the path of `manage.py` in the project. The `digest` of that file's words
+    /// finds it elsewhere in the image.
+    Dockerfile { module: Option<String>, manage: String, digest: String },
     /// `reason` is a clause that can follow "since".
     Unknown { reason: String },
 }
@@ -43,11 +46,13 @@ impl Plan {
         if let Some(entry) = entry {
             return Ok(Some(DjangoSetup::Entry(entry.to_owned())));
         }
+        let words = read_lossy(manage).split_ascii_whitespace().collect::<Vec<_>>().join(" ");
+        let digest = content_digest(words.as_bytes());
         let manage = manage.strip_prefix(tree.dir())?.to_string_lossy().into_owned();
         let start = StartCommand::read(&read_lossy(self.manifest()), files);
         Ok((!start.migrates()).then(|| match start.reason_against_release() {
             Some(reason) => DjangoSetup::Unknown { reason: reason.into() },
-            None => DjangoSetup::Dockerfile { module: start.module(), manage },
+            None => DjangoSetup::Dockerfile { module: start.module(), manage, digest },
         }))
     }
 
@@ -89,6 +94,7 @@ mod tests {
             Some(DjangoSetup::Dockerfile {
                 module: module.map(String::from),
                 manage: "site/manage.py".into(),
+                digest: content_digest(b"set DJANGO_SETTINGS_MODULE"),
             })
         };
         let unknown = |reason: &str| Some(DjangoSetup::Unknown { reason: reason.into() });
@@ -105,7 +111,7 @@ mod tests {
             fs::create_dir(dir.path().join("site")).unwrap();
             for (name, text) in [
                 ("Dockerfile", format!("FROM python\n{dockerfile}").as_str()),
-                ("site/manage.py", "DJANGO_SETTINGS_MODULE"),
+                ("site/manage.py", "set\r\n  DJANGO_SETTINGS_MODULE\n"),
                 ("site/settings.py", "DATABASES = {}"),
                 ("site/start", script),
             ] {

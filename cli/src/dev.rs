@@ -59,10 +59,11 @@ async fn run_members(
         "this project has members, for which only --env, --env-file, --environment and --port apply: put other settings into \
          a member's naru.toml, or run that member's directory"
     );
+    let names: Vec<_> = members.iter().map(|member| member.name.clone()).collect();
     let (mut named, mut inputs) = (Vec::new(), Vec::new());
     for Member { name, dir, .. } in members {
         let local_port = shared.local_port.filter(|port| *port == 0 || named.is_empty());
-        let mut settings = Settings { is_member: true, local_port, ..shared.clone() };
+        let mut settings = Settings { members: names.clone(), local_port, ..shared.clone() };
         let context = || format!("cannot run the member {name}");
         let input = Input::open(dir, environment.clone()).with_context(context)?;
         let sources = input.begin(&mut settings).await.with_context(context)?;

@@ -179,7 +179,7 @@ impl Session {
         let owner = owner.with_context(|| format!("cannot create a ConfigMap for {name}"))?;
         Ok(Self {
             name: name.to_owned(),
-            objects: if settings.is_member {
+            objects: if settings.is_member() {
                 Objects::of_member(&owner, name)
             } else {
                 Objects::owned_by(&owner)
@@ -224,7 +224,7 @@ impl Session {
 
     /// Begins each line of the program's log, and of the messages about it, if there are several programs.
     pub fn label(&self) -> String {
-        if self.settings.is_member { format!("{}: ", self.name) } else { String::new() }
+        if self.settings.is_member() { format!("{}: ", self.name) } else { String::new() }
     }
 
     /// Creates a pod with the program, and waits until it has started. The local port does not lead to it yet.
@@ -259,12 +259,8 @@ impl Session {
         }
         self.resolve_queues(&mut needs.spec).await?;
         let named = named_ports(source, &needs);
-        ensure!(
-            artifact.local_workerd.is_none() || !self.settings.is_member,
-            "it runs on workerd, which the other members could not call here: run `naru dev` in its own directory"
-        );
         let workerd = artifact.local_workerd.clone().map(Workerd::new).transpose()?;
-        needs.secrets.extend(workerd.iter().flat_map(Workerd::settings));
+        needs.secrets.extend(workerd.iter().flat_map(|workerd| workerd.settings(&self.settings.members)));
         let parts = self.create_parts(program, &needs, launch).await?;
         let has_queues = self.apply_queues(&needs.spec).await?;
         let flag = self.settings.kubeconfig.as_ref().map(|path| format!(" --kubeconfig {}", path.display()));
@@ -404,7 +400,7 @@ impl Session {
     async fn apply_queues(&self, spec: &ApplicationSpec) -> anyhow::Result<bool> {
         let wanted = self.objects.queues(spec);
         let mut obsolete = self.queues.lock().clone();
-        if !wanted.is_empty() || self.settings.is_member {
+        if !wanted.is_empty() || self.settings.is_member() {
             self.apply(&self.objects.service()).await?;
         }
         for queue in &wanted {

@@ -20,7 +20,7 @@ impl Session {
     /// Leaves in `spec` the queues that members handle, each with its owner. Warns of the others, whose messages are refused.
     pub(super) async fn resolve_queues(&self, spec: &mut ApplicationSpec) -> anyhow::Result<()> {
         let mut of_members = BTreeSet::new();
-        if self.settings.is_member && !spec.version.send_to.is_empty() {
+        if self.settings.is_member() && !spec.version.send_to.is_empty() {
             let queues = Api::default_namespaced(self.cluster.client.clone());
             of_members = owners::deployed(&queues).await.context("cannot list the Queues")?;
         }

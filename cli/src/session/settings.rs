@@ -10,8 +10,8 @@ use crate::args::{SessionArgs, Volume};
 #[derive(Debug, Clone, Default)]
 pub struct Settings {
     pub kubeconfig: Option<PathBuf>,
-    /// Whether the program is one of several members, which have a cluster of their own.
-    pub is_member: bool,
+    /// The names of all members, if the program is one. They have a cluster of their own.
+    pub members: Vec<String>,
     pub local_port: Option<u16>,
     pub container_port: Option<u16>,
     /// The files that these name are read again for each version.
@@ -23,6 +23,10 @@ pub struct Settings {
 }
 
 impl Settings {
+    pub fn is_member(&self) -> bool {
+        !self.members.is_empty()
+    }
+
     pub fn read(args: SessionArgs) -> anyhow::Result<Self> {
         let absolute = |volume: Volume| {
             let source = volume.source.canonicalize().with_context(|| {
@@ -34,7 +38,7 @@ impl Settings {
         args.program.environment.variables()?;
         Ok(Self {
             kubeconfig: args.kubeconfig,
-            is_member: false,
+            members: Vec::new(),
             local_port: args.port.map(|ports| ports.local),
             container_port: args.port.and_then(|ports| ports.container),
             volumes: args.volume.into_iter().map(absolute).collect::<Result<_, _>>()?,

@@ -70,14 +70,15 @@ impl Workerd {
         })
     }
 
-    /// The secrets from which the sidecar makes the configuration.
-    pub fn settings(&self) -> BTreeMap<String, String> {
+    /// The secrets from which the sidecar makes the configuration. It relays the calls from and to `members`.
+    pub fn settings(&self, members: &[String]) -> BTreeMap<String, String> {
         let settings = [
             ("HTTP", self.http.to_string()),
             ("CONTROL", self.control.to_string()),
             ("ADDRESS", Ipv4Addr::LOCALHOST.to_string()),
             ("PEER_PORT", "0".into()),
             ("LOCALHOST", "true".into()),
+            ("MEMBERS", members.join(",")),
             ("TOKEN", self.token.clone()),
         ];
         settings.into_iter().map(|(name, value)| (format!("{VARIABLE_PREFIX}{name}"), value)).collect()

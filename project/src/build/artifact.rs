@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::python;
 use crate::{
+    advice::undeclared_stores::UndeclaredStore,
     detect::{
         Recipe,
         server::{Language, Server},
@@ -25,6 +26,7 @@ pub struct Artifact {
     pub revised_plan: Option<Plan>,
     /// The globals that its bundle uses, and that Naru does not provide.
     pub(crate) missing_globals: Vec<&'static str>,
+    pub(crate) undeclared_store: Option<UndeclaredStore>,
     /// An error message, if the project excludes the Python that would run it.
     pub(crate) python_conflict: Option<String>,
 }
@@ -37,6 +39,7 @@ impl Artifact {
             local_workerd: None,
             revised_plan: None,
             missing_globals: Vec::new(),
+            undeclared_store: None,
             python_conflict: None,
         }
     }
@@ -61,7 +64,9 @@ impl Artifact {
         match plan.recipe() {
             Recipe::JavaScript(javascript) => {
                 let generated = javascript.as_built()?;
-                artifact.missing_globals = generated.as_ref().unwrap_or(javascript).missing_globals();
+                let built = generated.as_ref().unwrap_or(javascript);
+                artifact.missing_globals = built.missing_globals();
+                artifact.undeclared_store = built.undeclared_store()?;
                 let recipe = generated.map(|generated| Recipe::JavaScript(Box::new(generated)));
                 artifact.revised_plan = recipe.map(|recipe| plan.with_recipe(recipe)).transpose()?;
             }

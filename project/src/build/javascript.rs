@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use super::{built::Built, javascript_interpreter, output, packages, process, toolchain::Toolchain};
 use crate::{
-    advice,
+    advice::{self, undeclared_stores::UndeclaredStore},
     assets::Assets,
     detect::javascript::{JavaScript, read_package},
     manifest::{naru_toml::FILE_NAME, wrangler},
@@ -94,6 +94,14 @@ impl JavaScript {
             .filter(|_| self.workerd_reason.is_none())
             .and_then(|_| bundle::code(&self.dir).ok());
         advice::bundle::missing_globals(&code.unwrap_or_default())
+    }
+
+    pub(super) fn undeclared_store(&self) -> anyhow::Result<Option<UndeclaredStore>> {
+        if self.entry.is_none() {
+            return Ok(None);
+        }
+        let code = if self.workerd_reason.is_some() { bundle::workerd_code } else { bundle::code };
+        Ok(UndeclaredStore::find(&code(&self.dir)?, &serde_json::to_string(&self.config)?))
     }
 
     /// All of its wrangler file that decides about the image. Variables do not.

@@ -17,7 +17,7 @@ use toml::Table;
 
 use super::{Detected, Recipe, npm};
 use crate::{
-    advice::{server_code::SCRIPT_EXTENSIONS, undeclared_stores::UndeclaredStore},
+    advice::server_code::SCRIPT_EXTENSIONS,
     manifest::{
         declared::{DEFAULT_DATABASE, DeclaredBindings},
         naru_toml::{DEFAULT_OUTPUT, Engine, FILE_NAME, Kind, ProjectFile},
@@ -25,7 +25,7 @@ use crate::{
         wrangler::{Wrangler, environment, keys},
     },
     origin::{Decided, Origin, Place},
-    tree::{Tree, has_extension, read_json, read_keys, read_lossy},
+    tree::{Tree, has_extension, read_json, read_keys},
 };
 use bindings::AdapterConfig;
 
@@ -134,18 +134,6 @@ pub fn detect_with_command(tree: &Tree, file: Option<&ProjectFile>) -> Detected 
 }
 
 impl JavaScript {
-    /// Only its entry is searched: other files may belong to another Worker.
-    pub fn undeclared_store(&self) -> Option<UndeclaredStore> {
-        // A build may write another wrangler file.
-        let has_script = read_package(&self.dir).ok()?["scripts"]["build"].is_string();
-        if has_script || self.has_own_command || self.wrangler.build.is_some() {
-            return None;
-        }
-        let source = read_lossy(&self.dir.join(self.entry.as_ref()?));
-        let declarations = read_lossy(&self.wrangler.path) + &serde_json::to_string(&self.config).ok()?;
-        UndeclaredStore::find(&source, &declarations)
-    }
-
     pub fn declared_name(&self) -> anyhow::Result<Option<Decided<String>>> {
         let file = self.manifest.file_name().unwrap_or_default().to_string_lossy();
         let in_package =

@@ -142,6 +142,7 @@ impl Inputs {
         }
         self.bindings.missing_globals =
             artifact.missing_globals.iter().map(|name| (*name).to_owned()).collect();
+        self.undeclared_store.clone_from(&artifact.undeclared_store);
         self.bindings.python_conflict.clone_from(&artifact.python_conflict);
         self.bindings.unsupported_keys.extend(artifact.program.access_keys.clone());
         Ok(())
@@ -361,7 +362,6 @@ impl Inputs {
             }
             Recipe::JavaScript(javascript) => {
                 self.address_secrets = javascript.address_secrets();
-                self.undeclared_store = javascript.undeclared_store();
                 self.example_variables = example_variables::find(&plan.tree())?;
             }
             _ => {}

@@ -132,6 +132,25 @@ async fn each_environment_runs_the_output_of_the_projects_own_build_with_its_own
     assert!(project.naru(&["deploy", "--no-build"]).refused().contains("built for `env.staging`"));
 }
 
+#[test]
+fn a_store_that_only_the_built_code_uses_must_be_declared() {
+    let project = JavaScriptProject::start("links");
+    project.write("package.json", r#"{ "scripts": { "build": "mkdir -p dist; cp src/* dist" } }"#);
+    project.write("src/links.js", "export const save = (e) => e.KV.put('a', 'b');");
+    project.write(
+        "src/index.js",
+        "import { save } from './links.js';
+        export default { fetch: async (request, env) => new Response(request.method === 'POST' ? await save(env) : '') };",
+    );
+    project.write("wrangler.toml", "main = 'dist/index.js'\n# kv_namespaces = [{ binding = 'KV' }]");
+    let refusal = project.naru(&["deploy"]).refused();
+    assert!(refusal.contains("the store KV, which no wrangler file declares"), "{refusal}");
+    project.naru(&["build", "-o", "links.naru"]).ok();
+    assert!(project.naru(&["deploy", "links.naru"]).refused().contains("the store KV"));
+    project.edit("wrangler.toml", "# ", "");
+    project.deploy(&[]);
+}
+
 /// The result of a JSON-RPC request, which arrives as a server-sent event.
 async fn call(site: &Site, method: &str, params: Value) -> Value {
     let request = site.request(Method::POST, "/mcp").header("accept", "application/json, text/event-stream");

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use naru_tests::{
     Foreground, finish,
-    javascript::{JavaScriptProject, Site},
+    javascript::{JavaScriptProject, Site, fetch_workerd},
 };
 use serde_json::{Value, json};
 
@@ -149,5 +149,65 @@ async fn members_find_each_other_under_naru_dev_and_are_rebuilt_alone() {
     })
     .await;
     assert_eq!(dev.output().matches("building web").count(), 1, "{}", dev.output());
+    assert_eq!(dev.stop(), Some(0), "{}", dev.output());
+}
+
+/// It calls `orders` by a binding and by its name, and sends to its queue.
+const ROOM: &str = "export default { async fetch(request, env) {
+  if (request.headers.has('upgrade')) {
+    const [client, server] = Object.values(new WebSocketPair());
+    server.accept();
+    server.addEventListener('message', ({ data }) => server.send(`echo ${data}`));
+    return new Response(null, { status: 101, webSocket: client });
+  }
+  await env.MAIL.send('from room');
+  const init = { method: 'POST', body: await request.text(), headers: { authorization: request.headers.get('authorization') } };
+  const responses = [await env.ORDERS.fetch('https://shop.test/a', init), await fetch('http://orders.default.svc/b', init)];
+  return new Response([request.url, ...(await Promise.all(responses.map((response) => response.text())))].join('; '));
+} }";
+const ROOM_CALLER: &str = "export default { async fetch(_, env) {
+  const { webSocket } = await env.ROOM.fetch('http://room/', { headers: { upgrade: 'websocket' } });
+  webSocket.accept();
+  const echo = new Promise((resolve) => webSocket.addEventListener('message', ({ data }) => resolve(data)));
+  webSocket.send('hello');
+  const response = await env.ROOM.fetch('http://chat.test/drain?a', { method: 'PUT', body: 'text', headers: { authorization: 'kim' } });
+  const text = `${await echo}; ${await response.text()}`;
+  webSocket.close();
+  return new Response(text);
+} }";
+const ROOM_CALLEE: &str = "export default {
+  fetch: async (request) => new Response(`${request.url} ${request.headers.get('authorization')} ${await request.text()}`),
+  queue: (batch) => console.log(`mail ${batch.messages[0].body}`),
+}";
+
+#[tokio::test]
+async fn a_member_on_workerd_calls_the_others_and_is_called_under_naru_dev() {
+    let project = JavaScriptProject::start("shop");
+    fetch_workerd();
+    project.write("naru.toml", "members = ['web', 'room', 'orders']");
+    project.write("room/naru.toml", "engine = 'workerd'");
+    let service = |name: &str| json!([{ "binding": name.to_uppercase(), "service": name }]);
+    for (name, script, services, queues) in [
+        ("web", ROOM_CALLER, service("room"), json!({})),
+        ("room", ROOM, service("orders"), json!({ "producers": [{ "binding": "MAIL", "queue": "mail" }] })),
+        ("orders", ROOM_CALLEE, json!([]), json!({ "consumers": [{ "queue": "mail" }] })),
+    ] {
+        let wrangler = json!({ "name": name, "main": "index.js", "services": services, "queues": queues });
+        project.write(&format!("{name}/wrangler.json"), &wrangler.to_string());
+        project.write(&format!("{name}/index.js"), script);
+    }
+    let mut dev = Foreground::start(&mut project.command(&["dev", "--port", "0"]));
+    let url = dev.prints("web responds on ").await;
+    naru_tests::eventually("all members respond", async || {
+        (dev.output().matches(" responds on ").count() == 3).then_some(()).ok_or_else(|| dev.output())
+    })
+    .await;
+    assert_eq!(
+        Site::at(&url).get("/").await,
+        "echo hello; http://chat.test/drain?a; https://shop.test/a kim text; http://orders.default.svc/b kim text",
+        "{}",
+        dev.output()
+    );
+    dev.prints("orders: mail from room").await;
     assert_eq!(dev.stop(), Some(0), "{}", dev.output());
 }

@@ -17,6 +17,7 @@ import { BINDING_HEADER } from "./text.js";
  * @property {string} token The sidecar gets it with each request.
  * @property {string} http The address for visitors.
  * @property {string} control The address for the sidecar's calls.
+ * @property {string[]} members The applications that workerd reaches only through the sidecar.
  * @property {boolean} allowsLocalhost Whether the application may call localhost. In a pod, the sidecar is there.
  * @property {number} memoryMb The limit of the application's isolate, or 0.
  * @property {{ address: string, key: string, bucket: string }} [cluster] Only with Durable Objects or Workflows.
@@ -24,6 +25,12 @@ import { BINDING_HEADER } from "./text.js";
 
 /** The modules of Naru's own Worker, the first of which is its main one. */
 const FRONT_MODULES = ["workerd/front.js", "workerd/text.js", "assets.js", "fetcher.js", "handler.js", "host.js", "queue.js"];
+/** The application's main module, and the one that it loads first, if the application has `members` to call. */
+const MEMBER_MODULES = [
+  { name: "main.js", esModule: 'import "./members.js"; export * from "./bundle.js"; export { default } from "./bundle.js";' },
+  { name: "members.js", esModule: new Embedded("naru/workerd/members.js") },
+];
+const MEMBERS_SERVICE = { name: "front", entrypoint: "members" };
 const OWN_DATE = "2026-01-01";
 /** Link-local ranges, and the other addresses at which clouds hand out the credentials of a host. */
 const METADATA_ADDRESSES = [
@@ -105,13 +112,17 @@ function bucketOptions({ sidecar, token }) {
  */
 function applicationWorker(config, env, launch, network) {
   const { classes, workflows } = config.workerd;
+  const hasMembers = network.members.length > 0;
+  const own = { __naruMembers: { service: MEMBERS_SERVICE }, __naruMemberNames: { json: JSON.stringify(network.members) } };
+  const all = { ...bindings(config, env, launch), ...(hasMembers && own) };
   return {
     modules: [
+      ...(hasMembers ? MEMBER_MODULES : []),
       { name: "bundle.js", esModule: new Embedded("bundle.js") },
       ...launch.wasmModules.map((name) => ({ name, wasm: new Embedded(name) })),
     ],
     ...compatibility(config, launch.newestDate),
-    bindings: Object.entries(bindings(config, env, launch)).map(([name, binding]) => ({ name, ...binding })),
+    bindings: Object.entries(all).map(([name, binding]) => ({ name, ...binding })),
     cacheApiOutbound: "cache",
     tails: [{ name: "front", entrypoint: "exceptions" }],
     limits: { memoryMb: network.memoryMb },
@@ -202,6 +213,7 @@ function frontWorker(launch, network) {
       ...FRONT_MODULES.map((name) => ({ name, esModule: new Embedded(`naru/${name}`) })),
       { name: "config.json", json: new Embedded("naru/config.json") },
     ],
+    globalOutbound: network.members.length > 0 ? MEMBERS_SERVICE : undefined,
     compatibilityDate: OWN_DATE,
     compatibilityFlags: ["service_binding_extra_handlers", "enable_request_signal", "request_signal_passthrough"],
     bindings: [

@@ -5,11 +5,13 @@ import config from "../config.json";
 import { createService } from "../fetcher.js";
 import { createHandler } from "../handler.js";
 import {
+  AUTHORIZATION_HEADER,
   BINDING_HEADER,
   FAILED_HEADER,
   FIRST_REQUEST_AGENT,
   R2_ERROR_HEADER,
   REASON_HEADER,
+  RELAY_PATH,
   URL_HEADER,
   toAscii,
   toR2Error,
@@ -40,7 +42,7 @@ export default {
   },
 };
 
-/** Gets deliveries and the first request from the sidecar. */
+/** Gets deliveries and the first request from the sidecar, and under `naru dev` the calls of other members. */
 export const control = {
   /**
    * @param {Request} request
@@ -52,10 +54,26 @@ export const control = {
     const url = new URL(request.headers.get(URL_HEADER) ?? "");
     const original = new Request(url, request);
     original.headers.delete(URL_HEADER);
-    if (url.pathname === "/drain") return env.PENDING.fetch(url);
-    if (url.pathname !== "/") return deliver(original, context);
+    const isRelayed = new URL(request.url).pathname === RELAY_PATH;
+    if (!isRelayed && url.pathname === "/drain") return env.PENDING.fetch(url);
+    if (!isRelayed && url.pathname !== "/") return deliver(original, context);
     original.headers.set("host", url.host);
-    return serve(original, url).catch((error) => fail(original, error, `${error}`));
+    return serve(original, url).catch((error) => fail(original, error, isRelayed ? "" : `${error}`));
+  },
+};
+
+/** Under `naru dev`, gets the calls of other members, which only the sidecar reaches. */
+export const members = {
+  /**
+   * @param {Request} original
+   * @returns {Promise<Response>}
+   */
+  fetch(original) {
+    const request = new Request(`http://sidecar${RELAY_PATH}`, original);
+    const authorization = original.headers.get("authorization");
+    if (authorization !== null) request.headers.set(AUTHORIZATION_HEADER, authorization);
+    request.headers.set(URL_HEADER, original.url);
+    return env.SIDECAR.fetch(request, { redirect: "manual" });
   },
 };
 

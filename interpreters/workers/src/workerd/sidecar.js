@@ -11,7 +11,17 @@ import { serveD1 } from "./d1-protocol.js";
 import { serveKv } from "./kv-protocol.js";
 import { serveQueue } from "./queue-protocol.js";
 import { serveR2 } from "./r2-protocol.js";
-import { BINDING_HEADER, FAILED_HEADER, FIRST_REQUEST_AGENT, REASON_HEADER, URL_HEADER, messageOf, toAscii } from "./text.js";
+import {
+  AUTHORIZATION_HEADER,
+  BINDING_HEADER,
+  FAILED_HEADER,
+  FIRST_REQUEST_AGENT,
+  REASON_HEADER,
+  RELAY_PATH,
+  URL_HEADER,
+  messageOf,
+  toAscii,
+} from "./text.js";
 
 /** The prefix of the variables that `naru_application::workerd` gives the sidecar. The application does not get them. */
 const OWN_PREFIX = "NARU_WORKERD_";
@@ -29,6 +39,8 @@ const variables = process.env;
 const setting = (name) => variables[OWN_PREFIX + name];
 /** Only under `naru dev`, where workerd is not in the sidecar's pod. */
 const token = setting("TOKEN");
+/** Only under `naru dev`, for a member of a project. The sidecar then has the member's Service. */
+const members = setting("MEMBERS") ? setting("MEMBERS").split(",") : [];
 const others = Object.entries(variables).filter(([name]) => !name.startsWith(OWN_PREFIX));
 const env = createEnv({ ...config, buildTime }, Object.fromEntries(others));
 
@@ -54,7 +66,12 @@ async function serve(request) {
   // The host refuses these paths to clients.
   if (path.startsWith("/.naru/")) return forward(request, await request.arrayBuffer());
   // A signature for S3 has the token, too, as the name of its key.
-  if (token && !request.headers.get("authorization")?.includes(token)) return new Response(null, { status: 403 });
+  if (token && !request.headers.get("authorization")?.includes(token)) {
+    // workerd starts only after the first request.
+    const isCall = members.length > 0 && request.headers.get("user-agent") !== FIRST_REQUEST_AGENT;
+    return isCall ? relayFromMember(request) : new Response(null, { status: 403 });
+  }
+  if (path === RELAY_PATH && members.length > 0) return relayToMember(request);
   const store = stores.get(request.headers.get(BINDING_HEADER) ?? "");
   if (store) return store(request).catch(refuse);
   if (path.startsWith(`/${BUCKET}`)) return serveBucket(request);
@@ -85,6 +102,7 @@ async function network(sidecar) {
     token: token ?? "none",
     http: setting("HTTP"),
     control: setting("CONTROL"),
+    members,
     allowsLocalhost: setting("LOCALHOST") === "true",
     memoryMb: Math.min(Math.floor(Number(setting("MEMORY") ?? 0) * MEMORY_SHARE), MAX_MEMORY_MB),
     cluster: hasObjects ? { address: peerAddress(), key: await clusterKey(), bucket } : undefined,
@@ -110,19 +128,51 @@ function forward({ url, method, headers: given }, body = undefined) {
 }
 
 /**
+ * @param {Request} original
+ * @returns {Promise<Response>}
+ */
+async function relayFromMember(original) {
+  if (!(await hasStarted())) return new Response(null, { status: 503 });
+  const request = new Request(`http://${setting("CONTROL")}${RELAY_PATH}`, original);
+  request.headers.set(URL_HEADER, original.url);
+  return host().fetchInternal(request, { redirect: "manual" });
+}
+
+/**
+ * @param {Request} original
+ * @returns {Promise<Response>}
+ */
+function relayToMember(original) {
+  const request = new Request(original.headers.get(URL_HEADER) ?? "", original);
+  const authorization = original.headers.get(AUTHORIZATION_HEADER);
+  for (const name of ["authorization", "host", AUTHORIZATION_HEADER, URL_HEADER]) request.headers.delete(name);
+  if (authorization !== null) request.headers.set("authorization", authorization);
+  return host().fetchInternal(request, { redirect: "manual" });
+}
+
+/**
  * Throws if the application's handler does. Status 503 means that workerd has not started yet.
  * @param {Request} request
  * @returns {Promise<Response>}
  */
 async function checkVersion(request) {
-  for (const end = Date.now() + START_WAIT_MS; !(await isListening()); ) {
-    if (Date.now() > end) return new Response(null, { status: 503 });
-    await new Promise((resolve) => setTimeout(resolve, START_POLL_MS));
-  }
+  if (!(await hasStarted())) return new Response(null, { status: 503 });
   const response = await forward(request).catch(() => undefined);
   if (response?.status === 500 && response.headers.has(FAILED_HEADER)) throw await response.text();
   await response?.body?.cancel();
   return new Response(null, { status: response ? 204 : 503 });
+}
+
+/**
+ * Waits for workerd to listen.
+ * @returns {Promise<boolean>}
+ */
+async function hasStarted() {
+  for (const end = Date.now() + START_WAIT_MS; !(await isListening()); ) {
+    if (Date.now() > end) return false;
+    await new Promise((resolve) => setTimeout(resolve, START_POLL_MS));
+  }
+  return true;
 }
 
 /**

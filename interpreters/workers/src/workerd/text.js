@@ -6,6 +6,10 @@ export const BINDING_HEADER = "naru-binding";
 export const URL_HEADER = "naru-url";
 /** The header with the reason for an error, which becomes the text of the status. */
 export const REASON_HEADER = "naru-reason";
+/** The caller's `Authorization` in a request for another member. That header itself has the sidecar's token. */
+export const AUTHORIZATION_HEADER = "naru-authorization";
+/** The path of a request that the sidecar passes from workerd to another member, or back. */
+export const RELAY_PATH = "/relay";
 export const R2_ERROR_HEADER = "cf-r2-error";
 /** Whether the handler has thrown. The node reads it in the response to a version's first request. */
 export const FAILED_HEADER = "naru-guest-failed";

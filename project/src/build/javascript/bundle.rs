@@ -50,6 +50,7 @@ const ADAPTER: &[(&str, &str)] = embed![
     "workerd/hyperdrive.js",
     "workerd/kv-protocol.js",
     "workerd/main.js",
+    "workerd/members.js",
     "workerd/pending.js",
     "workerd/queue-protocol.js",
     "workerd/r2-protocol.js",
@@ -190,8 +191,16 @@ impl<'a> Bundler<'a> {
 
 /// The last bundle of the project in `dir`.
 pub fn code(dir: &Path) -> anyhow::Result<String> {
-    let path = file(dir);
-    fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
+    read(&file(dir))
+}
+
+/// The application's bundle, if [`code`] is the sidecar's.
+pub fn workerd_code(dir: &Path) -> anyhow::Result<String> {
+    read(&workerd_dir(dir).join("bundle.js"))
+}
+
+fn read(path: &Path) -> anyhow::Result<String> {
+    fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
 }
 
 /// Fails if the last bundle of the project in `dir` was made with another `config`, or for another engine.

@@ -66,5 +66,5 @@ pub use schema::UnappliedSchema;
 pub use shell::shell_word;
 pub use template::{Language, Template};
 pub use tree::{EncodingError, ReadError, decode_text, read_text};
-pub use untrusted::restrict_to_dir;
+pub use untrusted::{UnfitHost, restrict_to_dir};
 pub use watch::{Sources, Watched};

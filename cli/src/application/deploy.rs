@@ -3,6 +3,7 @@
 //! All checks come before the first change, apart from the empty namespace of a new environment.
 //! The rollout is one conditional write, so a killed command leaves none half done.
 
+mod http_status;
 mod members;
 mod trust;
 mod writes;
@@ -67,7 +68,16 @@ struct Prepared {
     commit: Option<String>,
 }
 
-pub async fn deploy(mut args: DeployArgs) -> anyhow::Result<()> {
+pub async fn deploy(args: DeployArgs) -> anyhow::Result<()> {
+    let prints_status = args.print_status;
+    let outcome = run(args).await;
+    if prints_status && let Err(error) = &outcome {
+        output::say(http_status::of(error).as_u16())?;
+    }
+    outcome
+}
+
+async fn run(mut args: DeployArgs) -> anyhow::Result<()> {
     let interrupt = signals::shutdown_token()?;
     let _pulled = interrupt.run_until_cancelled(pull_build(&mut args)).await.context("interrupted")??;
     let connection = interrupt.run_until_cancelled(Connection::open(&args)).await.context("interrupted")?;

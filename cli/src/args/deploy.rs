@@ -42,6 +42,9 @@ pub struct DeployArgs {
     /// With json, print what serves as an object. With --dry-run, the format of the objects [default: yaml].
     #[arg(short, long, value_name = "FORMAT", value_enum, requires_if("yaml", "dry_run"))]
     pub output: Option<ManifestFormat>,
+    /// For the API server: after a failure, print its HTTP status.
+    #[arg(long, hide = true)]
+    pub print_status: bool,
     /// How long this version may take to become ready [default: 3m, with new migrations 10m], and its release command before that [default: 10m].
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub timeout: Option<Duration>,

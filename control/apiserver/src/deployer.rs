@@ -44,9 +44,9 @@ pub enum Format {
 
 #[derive(Debug, thiserror::Error)]
 pub enum DeployError {
-    /// All that the child has printed.
-    #[error("{0}")]
-    Failed(String),
+    /// `log` has the child's messages, and `status` is the HTTP status that it has chosen.
+    #[error("{log}")]
+    Failed { status: u16, log: String },
     #[error("cannot run the deployment: {0}")]
     Io(#[from] io::Error),
 }
@@ -54,6 +54,8 @@ pub enum DeployError {
 pub struct Deployer {
     /// The `naru` binary.
     program: PathBuf,
+    /// Has the directory of each [`Job`].
+    dir: PathBuf,
     /// This server, for clients on its host.
     url: String,
     /// In PEM.
@@ -72,17 +74,6 @@ pub struct Job {
 }
 
 impl Job {
-    pub fn new(format: Format, namespace: &str, name: &str) -> io::Result<Self> {
-        let dir = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir()?;
-        let job = Self { dir, format, namespace: namespace.into(), name: name.into() };
-        if matches!(format, Format::JavaScript) {
-            let project = job.dir.path().join(job.source());
-            fs::create_dir(&project)?;
-            fs::write(project.join("index.js"), ENTRY)?;
-        }
-        Ok(job)
-    }
-
     /// Where the upload belongs.
     pub fn file(&self) -> PathBuf {
         let source = self.dir.path().join(self.source());
@@ -110,15 +101,33 @@ impl Job {
                 report.insert("log".into(), json!(lines));
                 Ok(report)
             }
-            Some(_) => Err(DeployError::Failed(lines.join("\n"))),
+            Some(_) => {
+                let status = String::from_utf8_lossy(&output.stdout).trim().parse().unwrap_or(500);
+                Err(DeployError::Failed { status, log: lines.join("\n") })
+            }
             None => Err(io::Error::other(format!("it has ended with {}", output.status)).into()),
         }
     }
 }
 
 impl Deployer {
-    pub fn new(program: PathBuf, url: String, ca: String) -> Self {
-        Self { program, url, ca, slots: UploadSlots::default(), children: Semaphore::new(MAX_CHILDREN) }
+    /// Removes the uploads that a killed server has left in `dir`.
+    pub fn new(program: PathBuf, dir: PathBuf, url: String, ca: String) -> Self {
+        let _ = fs::remove_dir_all(&dir);
+        Self { program, dir, url, ca, slots: UploadSlots::default(), children: Semaphore::new(MAX_CHILDREN) }
+    }
+
+    pub(crate) fn job(&self, format: Format, namespace: &str, name: &str) -> io::Result<Job> {
+        fs::create_dir_all(&self.dir)?;
+        let mut builder = tempfile::Builder::new();
+        let dir = builder.permissions(Permissions::from_mode(0o700)).tempdir_in(self.dir.canonicalize()?)?;
+        let job = Job { dir, format, namespace: namespace.into(), name: name.into() };
+        if matches!(format, Format::JavaScript) {
+            let project = job.dir.path().join(job.source());
+            fs::create_dir(&project)?;
+            fs::write(project.join("index.js"), ENTRY)?;
+        }
+        Ok(job)
     }
 
     /// Returns when the version serves, or has failed. After `cancelled`, a rollout that has begun goes on in the cluster.
@@ -165,7 +174,15 @@ impl Deployer {
     fn command(&self, job: &Job) -> Command {
         let mut command = Command::new(&self.program);
         command
-            .args(["deploy", &job.source(), "--untrusted", "--output=json", "--kubeconfig", KUBECONFIG])
+            .args([
+                "deploy",
+                &job.source(),
+                "--untrusted",
+                "--output=json",
+                "--print-status",
+                "--kubeconfig",
+                KUBECONFIG,
+            ])
             .args([format!("--app={}", job.name), format!("--namespace={}", job.namespace)])
             .current_dir(job.dir.path())
             .env_clear()

@@ -387,7 +387,12 @@ impl ControlPlane {
         .with_backup_peers(backup_peers)
         .with_key_value(key_value.clone())
         .with_data(data.clone())
-        .with_deployer(Deployer::new("/proc/self/exe".into(), url(address), pki.ca().into()))
+        .with_deployer(Deployer::new(
+            "/proc/self/exe".into(),
+            settings.data_dir.join("deployments"),
+            url(address),
+            pki.ca().into(),
+        ))
         .with_request_timeout(settings.request_timeout)
         .with_flags(settings.flags.clone())
         .with_metrics(exported)

@@ -28,6 +28,8 @@ GLIBC_MINOR = 36
 
 # The messages in which pip names a package that it cannot build or find.
 FAILED_PACKAGE = r"(?:Failed to build '|Failed building wheel for |No matching distribution found for |╰─> )([\w.-]+)(?:['\n<>=!~\[;])"
+# `target_pip.py` prints this in place of a build, while NARU_DRY_RUN is set.
+REFUSED_BUILD = r"naru: a dry run would build (.+)"
 # pip logs this before its last attempt at a connection, and then goes on as if that index were empty.
 LAST_RETRY = "Retrying (Retry(total=0,"
 
@@ -80,6 +82,10 @@ class Target(NamedTuple):
                 break
             shutil.rmtree(directory, ignore_errors=True)
             directory.mkdir()
+        if outcome.returncode and (refused := re.search(REFUSED_BUILD, outcome.stderr)):
+            raise BuildError(
+                f"a dry run does not build {refused[1]}, which would run its code: run `naru build -o FILE.naru`, and give that file"
+            )
         if outcome.returncode and LAST_RETRY in outcome.stderr:
             sys.stderr.write(outcome.stderr)
             raise BuildError("pip cannot reach its index: check the network, and the index and proxy that `pip config list` shows")

@@ -14,6 +14,7 @@ sys.path.insert(0, SETTINGS["pip"])
 
 from pip._internal.cli import cmdoptions  # noqa: E402
 from pip._internal.cli.main import main  # noqa: E402
+from pip._internal.distributions.sdist import SourceDistribution  # noqa: E402
 from pip._internal.index.package_finder import PackageFinder  # noqa: E402
 from pip._internal.models.search_scope import SearchScope  # noqa: E402
 from pip._internal.models.target_python import TargetPython  # noqa: E402
@@ -84,7 +85,18 @@ def search_only_in(indexes: dict[str, tuple[str, bool]]) -> None:
     PackageFinder.find_all_candidates = find
 
 
+def refuse_builds() -> None:
+    """`--only-binary` does not apply to a package with a URL or a path, and a requirements file can revoke it."""
+
+    def refuse(distribution: SourceDistribution, *_: object, **__: object) -> None:
+        sys.exit(f"naru: a dry run would build {distribution.req.name or 'a package with a URL or a path'}")
+
+    SourceDistribution.prepare_distribution_metadata = refuse
+
+
 if __name__ == "__main__":
+    if os.environ.get("NARU_DRY_RUN"):
+        refuse_builds()
     # pip would evaluate markers such as `python_version >= "3.13"` for the Python that runs it.
     markers.default_environment = SETTINGS["markers"].copy
     # pip builds nothing for another Python, since the result may not fit. The caller checks that.

@@ -40,10 +40,17 @@ pub struct Builder {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum BuildMode {
     Full,
-    /// Nothing of the project's own, so npm installs no packages. Only for a plan without a [`Plan::first_command`].
+    /// Nothing of the project's own, so npm installs no packages, and pip builds none. Only for a plan without a [`Plan::first_command`].
     NoCommands,
     /// Nothing: the result of an earlier build is packed.
     LastResult,
+}
+
+impl BuildMode {
+    /// The variable for the scripts that run pip.
+    pub(super) fn pip_variable(self) -> (&'static str, &'static str) {
+        ("NARU_DRY_RUN", if self == Self::Full { "" } else { "true" })
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -120,7 +127,7 @@ impl Builder {
             let built = if options.mode == BuildMode::NoCommands && !needs_tools {
                 plan.build_without_commands().await?
             } else {
-                self.run(plan, &architecture.clone().unwrap_or_else(host_architecture)).await?
+                self.run(plan, &architecture.clone().unwrap_or_else(host_architecture), options.mode).await?
             };
             eprintln!("naru: built in {:.1} s", started.elapsed().as_secs_f64());
             built
@@ -142,7 +149,12 @@ impl Builder {
     }
 
     /// Runs the tools. A Linux image is built for `architecture`. Dropping the future stops the tools.
-    pub(super) async fn run(&self, plan: &Plan, architecture: &str) -> anyhow::Result<Built> {
+    pub(super) async fn run(
+        &self,
+        plan: &Plan,
+        architecture: &str,
+        mode: BuildMode,
+    ) -> anyhow::Result<Built> {
         self.check_tools(plan).await?;
         let commands = plan.commands()?;
         // A Dockerfile's build has its own tools.
@@ -157,7 +169,7 @@ impl Builder {
         self.has_fetched.get_or_init(|| fetch).await;
         // The times of files come from a coarser clock than `SystemTime::now`, and may lag behind it.
         let start = tempfile::tempfile().and_then(|file| file.metadata()?.modified()).ok();
-        let built = match plan.run_build(architecture).await {
+        let built = match plan.run_build(architecture, mode).await {
             Ok(built) => Ok(built),
             Err(error) => Err(remedy::explain(plan.explain_missing(error), &commands, &dirs).await),
         };

@@ -12,7 +12,7 @@ use std::{
 use anyhow::Context as _;
 use tokio::process::Command;
 
-use super::{built::Built, interpreter, output, process};
+use super::{BuildMode, built::Built, interpreter, output, process};
 use crate::{
     detect::python::Python,
     file_rules::FileRules,
@@ -102,14 +102,14 @@ pub struct NativePackages {
 }
 
 impl Python {
-    pub(super) async fn build(&self) -> anyhow::Result<Built> {
+    pub(super) async fn build(&self, mode: BuildMode) -> anyhow::Result<Built> {
         let build =
             async |dir: &Path| process::run("interpreter.py", &mut script(dir, "interpreter.py")).await;
         let interpreter = interpreter::cached("python", INTERPRETER_SOURCES, build).await?;
         self.copy_sources().await?;
         let build_dir = self.build_dir();
         let mut command = script(&interpreter, "project.py");
-        command.arg(&build_dir).arg(&self.entry.value).current_dir(&self.dir);
+        command.arg(&build_dir).arg(&self.entry.value).current_dir(&self.dir).envs([mode.pip_variable()]);
         let outcome = process::run("project.py", &mut command).await;
         if let Ok(reason) = fs::read_to_string(build_dir.join(REFUSAL_RECORD)) {
             anyhow::bail!(reason);

@@ -14,7 +14,7 @@ mod tests;
 
 use anyhow::anyhow;
 
-use super::{built::Built, toolchain::Toolchain};
+use super::{BuildMode, built::Built, toolchain::Toolchain};
 use crate::{
     base_image::BaseImage,
     detect::{
@@ -33,7 +33,7 @@ impl Server {
         }
     }
 
-    pub(super) async fn build(&self, architecture: &str) -> anyhow::Result<Built> {
+    pub(super) async fn build(&self, architecture: &str, mode: BuildMode) -> anyhow::Result<Built> {
         let name = match &self.base {
             Some(name) => name.clone(),
             None => format!("docker.io/library/{}", self.official_base().await?),
@@ -44,7 +44,7 @@ impl Server {
         }
         let parts = match &self.language {
             Language::Node(node) => node.build(&base).await?,
-            Language::Python(python) => return python.build_server(base, self.base.is_some()).await,
+            Language::Python(python) => return python.build_server(base, self.base.is_some(), mode).await,
             Language::Go(go) => go.build(&base).await?,
         };
         Ok(Built::Server(base, parts))

@@ -11,7 +11,7 @@ use anyhow::{anyhow, ensure};
 use futures::future::LocalBoxFuture;
 
 use super::{
-    assets,
+    BuildMode, assets,
     built::Built,
     command::BuildCommand,
     git,
@@ -137,7 +137,7 @@ impl Plan {
         self.add_assets(built.map_err(|error| self.explain_missing(error))?, None)
     }
 
-    pub(super) async fn run_build(&self, architecture: &str) -> anyhow::Result<Built> {
+    pub(super) async fn run_build(&self, architecture: &str, mode: BuildMode) -> anyhow::Result<Built> {
         if let Some(line) = self.own_command() {
             let mut shell = packages::node_shell(line, &self.dir)?;
             if let Recipe::JavaScript(javascript) = self.recipe() {
@@ -158,8 +158,8 @@ impl Plan {
             Recipe::Spin(spin) => spin.build().await,
             Recipe::Wash(wash) => wash.build().await,
             Recipe::JavaScript(javascript) => javascript.build().await,
-            Recipe::Python(python) => python.build().await,
-            Recipe::Server(server) => server.build(architecture).await,
+            Recipe::Python(python) => python.build(mode).await,
+            Recipe::Server(server) => server.build(architecture, mode).await,
             Recipe::Image(_) | Recipe::Component(_) | Recipe::Site(_) => self.last_result().await,
         }
     }

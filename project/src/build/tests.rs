@@ -105,7 +105,8 @@ async fn a_spin_build_needs_the_packages_of_npm_unless_it_installs_them() {
             ("spin.toml", manifest.as_str()),
             ("web/package.json", r#"{"packageManager": "other"}"#),
         ]);
-        let error = found.unwrap().unwrap().run_build("amd64").await.unwrap_err().to_string();
+        let error =
+            found.unwrap().unwrap().run_build("amd64", super::BuildMode::Full).await.unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }
 }

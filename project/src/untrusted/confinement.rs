@@ -4,6 +4,7 @@ use std::{
     collections::BTreeMap,
     io,
     path::{Path, PathBuf},
+    sync::mpsc,
     thread,
     time::Duration,
 };
@@ -16,6 +17,10 @@ use landlock::{
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
 use tokio::sync::oneshot;
 
+use super::{
+    UnfitHost,
+    hidden_paths::{Listener, VisiblePaths},
+};
 use crate::build::query;
 
 /// The rights of later versions are restricted where the kernel knows them.
@@ -77,10 +82,14 @@ impl Confinement {
         work: impl AsyncFnOnce() -> anyhow::Result<T> + Send + 'static,
     ) -> anyhow::Result<T> {
         let (confinement, (mut sender, receiver)) = (self.clone(), oneshot::channel());
+        let (listeners, listener) = mpsc::channel::<Listener>();
+        let visible = VisiblePaths::new(self.rules().map(|(path, _)| path));
+        thread::spawn(move || listener.recv().map(|listener| listener.serve(&visible)));
         thread::spawn(move || {
             // The runtime comes second, so that its threads are confined, too.
             let runtime = confinement
-                .enter()
+                .enter(&listeners)
+                .context(UnfitHost)
                 .and_then(|()| Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?));
             let outcome = runtime.and_then(|runtime| {
                 runtime.block_on(async {
@@ -98,16 +107,22 @@ impl Confinement {
         })??
     }
 
-    fn enter(&self) -> anyhow::Result<()> {
+    fn rules(&self) -> impl Iterator<Item = (&Path, BitFlags<AccessFs>)> {
         let (all, read) = (AccessFs::from_all(WANTED), AccessFs::ReadFile | AccessFs::ReadDir);
-        let readable = self.readable.iter().map(|path| (path.as_path(), read));
-        let executable = self.executable.iter().map(|path| (path.as_path(), read | AccessFs::Execute));
+        let readable = self.readable.iter().map(move |path| (path.as_path(), read));
+        let executable = self.executable.iter().map(move |path| (path.as_path(), read | AccessFs::Execute));
         let writable =
             [self.writable.as_path(), Path::new("/dev/null")].map(|path| (path, all & !AccessFs::Execute));
-        restrict(readable.chain(executable).chain(writable))
-            .context("this host cannot confine a build: it needs Linux 5.13 or later, with Landlock")?;
+        readable.chain(executable).chain(writable)
+    }
+
+    fn enter(&self, listeners: &mpsc::Sender<Listener>) -> anyhow::Result<()> {
+        restrict(self.rules()).context("it needs Linux 5.13 or later, with Landlock")?;
         if !self.has_network {
-            forbid_sockets().context("this host cannot confine a build: it needs seccomp")?;
+            forbid_sockets().context("it needs seccomp")?;
+            let listener = Listener::intercept()
+                .context("it needs seccomp's notifications, which no container may take")?;
+            listeners.send(listener).expect("the thread waits for it");
         }
         Ok(())
     }

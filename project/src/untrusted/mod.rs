@@ -6,6 +6,7 @@
 
 mod confinement; // Landlock and seccomp for one thread.
 mod copy; // The private copy.
+mod hidden_paths; // Hides whether other files exist.
 mod packages; // Installs npm's packages without their scripts.
 #[cfg(test)]
 mod tests;
@@ -56,6 +57,11 @@ enum Refusal {
     #[error("it has members: deploy the directory of each")]
     Members,
 }
+
+/// The context of a failure that another project would have, too.
+#[derive(Debug, thiserror::Error)]
+#[error("this host cannot pack it")]
+pub struct UnfitHost;
 
 /// The private copy of a project.
 #[derive(Clone)]
@@ -125,6 +131,9 @@ async fn pack(path: &Path, environment: Option<&str>, name: Option<&str>) -> any
     let path = manifest.map_or_else(|| dir.clone(), |name| dir.join(name));
     let copied = Copied { dir, path, environment: environment.map(String::from), is_named: name.is_some() };
     copied.build(&original, &root).await.map_err(|error| {
+        if error.is::<UnfitHost>() {
+            return error;
+        }
         anyhow!(
             "{}",
             format!("{error:#}").replace(&*copied.dir.to_string_lossy(), &original.to_string_lossy())
@@ -141,8 +150,8 @@ impl Copied {
         let copied = self.clone();
         if confinement.run(async move || copied.check()).await? {
             packages::install(&self.dir, &root.join("packages")).await?;
-            prepare_javascript().await?;
-            confinement = confinement.with_node(user_cache::dir("interpreters")?).await?;
+            prepare_javascript().await.context(UnfitHost)?;
+            confinement = confinement.with_node(user_cache::dir("interpreters")?).await.context(UnfitHost)?;
         }
         let build = async || {
             let copied = self.clone();
@@ -152,7 +161,7 @@ impl Copied {
         };
         match build().await {
             Err(error) if error.is::<MissingIntl>() => {
-                prepare_intl().await?;
+                prepare_intl().await.context(UnfitHost)?;
                 build().await
             }
             built => built,

@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 use anyhow::{Context as _, ensure};
-use serde_json::Map;
+use serde_json::{Map, Value};
 use tokio::process::Command;
 use walkdir::WalkDir;
 
@@ -11,6 +11,7 @@ use super::confinement::Confinement;
 use crate::{
     build::{OTHER_LOCKS, query, run_tool},
     detect::javascript::read_package,
+    tree::read_json,
 };
 
 const LOCK: &str = "package-lock.json";
@@ -49,6 +50,7 @@ pub async fn install(dir: &Path, work: &Path) -> anyhow::Result<()> {
         KEYS.iter().filter_map(|key| Some(((*key).to_owned(), package.get(key)?.clone()))).collect();
     fs::write(work.join("package.json"), serde_json::to_vec(&lists)?)?;
     if has_lock {
+        check_lock(&read_json(&dir.join(LOCK))?)?;
         fs::copy(dir.join(LOCK), work.join(LOCK))?;
     }
     // An older npm would ignore the flags.
@@ -72,4 +74,16 @@ pub async fn install(dir: &Path, work: &Path) -> anyhow::Result<()> {
         );
     }
     Ok(fs::rename(installed, dir.join("node_modules"))?)
+}
+
+/// npm would look a local package up before it refuses it, and so tell whether that path exists.
+fn check_lock(lock: &Value) -> anyhow::Result<()> {
+    let lists = [&lock["packages"], &lock["dependencies"]];
+    for (name, package) in lists.into_iter().filter_map(Value::as_object).flatten() {
+        let is_file = |key: &str| package[key].as_str().is_some_and(|origin| origin.starts_with("file:"));
+        let is_local = package.get("link").is_some() || is_file("resolved") || is_file("version");
+        ensure!(!is_local, "{LOCK} makes {name} a link: use a package of the registry");
+        check_lock(package)?;
+    }
+    Ok(())
 }

@@ -5,6 +5,7 @@ use tempfile::TempDir;
 use super::*;
 
 const PAGE: (&str, &str) = ("index.html", "Hello");
+const SPIN: &str = "spin_manifest_version = 2\napplication.name = 'a'\n[[trigger.http]]\nroute = '/'\ncomponent = 'a'\n[component.a]";
 
 /// The project is in `shop`, and the operator's files are beside it.
 fn project(files: &[(&str, &str)]) -> TempDir {
@@ -68,13 +69,9 @@ fn a_link_leads_to_the_same_file_in_the_copy() {
 }
 
 #[tokio::test]
-async fn commands_outside_files_and_the_operators_settings_are_refused() {
-    let spin = "spin_manifest_version = 2\napplication.name = 'a'\n[[trigger.http]]\nroute = '/'\ncomponent = 'a'\n[component.a]";
-    let (built, outside) = (
-        format!("{spin}\nsource = 'a.wasm'\nbuild.command = 'touch PARENT/ran'"),
-        format!("{spin}\nsource = 'PARENT/private/1.sql'"),
-    );
-    let remote = format!("{spin}\nsource = {{ url = 'http://127.0.0.1:1/a.wasm', digest = 'sha256:00' }}");
+async fn commands_and_the_operators_settings_are_refused() {
+    let built = format!("{SPIN}\nsource = 'a.wasm'\nbuild.command = 'touch PARENT/ran'");
+    let remote = format!("{SPIN}\nsource = {{ url = 'http://127.0.0.1:1/a.wasm', digest = 'sha256:00' }}");
     let cases: &[(&[(&str, &str)], &str)] = &[
         (&[("naru.toml", "build.command = 'touch PARENT/ran'")], "would run `touch "),
         (&[("spin.toml", &built)], "would run `touch "),
@@ -92,10 +89,6 @@ async fn commands_outside_files_and_the_operators_settings_are_refused() {
         (&[("Dockerfile", "FROM scratch")], "`naru build -o FILE.naru`"),
         (&[("app.py", "app = Flask()")], "`naru build -o FILE.naru`"),
         (&[("naru.toml", "image = 'registry.example.com/private:1'")], "names an image"),
-        (&[("naru.toml", "assets = 'PARENT/private'")], "Permission denied"),
-        (&[("naru.toml", "assets = '../private'")], "private"),
-        (&[("spin.toml", &outside)], "Permission denied"),
-        (&[PAGE, ("naru.toml", "migrations = 'PARENT/private/1.sql'")], "Permission denied"),
         (
             &[PAGE, ("naru.toml", "pod-template-patch.spec.serviceAccountName = 'root'")],
             "`pod-template-patch`",
@@ -108,6 +101,45 @@ async fn commands_outside_files_and_the_operators_settings_are_refused() {
         assert!(error.contains(expected) && !error.contains("hunter2"), "{files:?}: {error}");
         assert!(!parent.path().join("ran").exists());
     }
+}
+
+#[tokio::test]
+async fn a_path_outside_the_project_is_refused_like_one_that_does_not_exist() {
+    let spin = format!("{SPIN}\nsource = 'PARENT/private/1.sql'");
+    let cases: &[&[(&str, &str)]] = &[
+        &[("naru.toml", "assets = 'PARENT/private'")],
+        &[("naru.toml", "assets = '../../../../../../../..PARENT/private'")],
+        &[("spin.toml", &spin)],
+        &[PAGE, ("naru.toml", "migrations = 'PARENT/private/1.sql'")],
+    ];
+    for files in cases {
+        let parent = project(files);
+        let error = open(&parent).await.err().unwrap_or_else(|| panic!("{files:?} is packed"));
+        assert!(error.contains("private") && !error.contains("hunter2"), "{files:?}: {error}");
+        fs::remove_dir_all(parent.path().join("private")).unwrap();
+        assert_eq!(open(&parent).await.err(), Some(error));
+    }
+}
+
+#[tokio::test]
+async fn a_confined_thread_cannot_tell_which_other_files_exist() {
+    let parent = project(&[PAGE, ("sub/file", "")]);
+    let dir = parent.path().join("shop");
+    let paths = ["index.html", "sub/../index.html", "..", "index.html/x", "new"]
+        .into_iter()
+        .chain(["../private", "../private/1.sql/x", "../private/../shop/index.html", "/etc"])
+        .map(|path| dir.join(path));
+    let paths: Vec<_> = paths.collect();
+    let errors = Confinement::to(&dir)
+        .run(async move || {
+            Ok(paths.iter().map(|path| path.metadata().err()?.raw_os_error()).collect::<Vec<_>>())
+        })
+        .await;
+    let missing = Some(libc::ENOENT);
+    assert_eq!(
+        errors.unwrap(),
+        [None, None, None, Some(libc::ENOTDIR), missing, missing, missing, missing, missing]
+    );
 }
 
 #[tokio::test]

@@ -64,6 +64,22 @@ async fn check_echo(site: &Site) {
     assert!(is_same);
 }
 
+#[test]
+fn a_dry_run_builds_no_package() {
+    let project = PythonProject::start("flask");
+    let (package, mark) =
+        (project.cluster.temp_dir().join("package"), project.cluster.temp_dir().join("ran"));
+    fs::create_dir(&package).unwrap();
+    let manifest = "[build-system]\nrequires = []\nbuild-backend = 'backend'\nbackend-path = ['.']";
+    fs::write(package.join("pyproject.toml"), manifest).unwrap();
+    fs::write(package.join("backend.py"), format!("open('{}', 'w')", mark.display())).unwrap();
+    project.write("requirements.txt", &format!("flask\nown @ file://{}", package.display()));
+    let refusal = project.deploy(&["--dry-run"]).refused();
+    assert!(refusal.contains("a dry run does not build own") && !mark.exists(), "{refusal}");
+    project.deploy(&[]).refused();
+    assert!(mark.exists());
+}
+
 #[tokio::test]
 async fn flask_has_its_templates_a_session_and_a_secret_that_is_read_at_import() {
     let project = PythonProject::start("flask");

@@ -48,6 +48,17 @@ async fn one_call_deploys_each_format_with_the_rights_of_its_sender() {
     put(&api, &format!("{PATH}?dryRun=All"), WASM, "").await.refused(400, "BadRequest");
     put(&api, &PATH.replace("site", "--help"), WASM, "").await.refused(400, "BadRequest");
     assert!(put(&api, PATH, "text/plain", "").await.refused(415, "UnsupportedMediaType").contains(WASM));
+    put(&api, &PATH.replace("ann", "Ann"), WASM, "").await.refused(403, "Forbidden");
+    let administrator = Api::with(&cluster.kubeconfig()).await;
+    put(&administrator, &PATH.replace("ann", "Ann"), WASM, "").await.refused(400, "BadRequest");
+    let compressed = [("content-type", WASM), ("content-encoding", "gzip")];
+    api.send("PUT", PATH, &compressed, Vec::new()).await.refused(415, "UnsupportedMediaType");
+    // The response does not tell whether a path exists on the server.
+    let probe = async |dir: &str| {
+        let body = format!("import '/{dir}/kernel'; import(`../../../../../../../../../../{dir}/${{a}}`)");
+        put(&api, PATH, JAVASCRIPT, body).await.refused(422, "Invalid").replace(dir, "DIR")
+    };
+    assert_eq!(probe("sys").await, probe("xyz").await);
     for (content_type, body, reason) in [
         (WASM, "<html>", "*WebAssembly*"),
         (BUILD, "<html>", "*no file of `naru build`*"),
@@ -71,4 +82,28 @@ async fn one_call_deploys_each_format_with_the_rights_of_its_sender() {
     // A module keeps the settings of the build.
     put(&api, PATH, JAVASCRIPT, "export default { fetch: () => new Response('bundle') }").await.expect(200);
     assert_eq!(Site::at(&site.url.as_str().replace("site.", "www.")).get("/").await, "bundle");
+}
+
+#[tokio::test]
+async fn a_fault_of_the_server_or_of_the_senders_rights_is_not_blamed_on_the_upload() {
+    let env = vec![("XDG_CACHE_HOME", "/dev/null")];
+    let cluster = Cluster::start_with(Options { env, ..Options::default() });
+    cluster.naru(&["tenant", "create", "ann"]).ok();
+    let api = Api::with(&cluster.kubeconfig()).await;
+    let failure =
+        put(&api, PATH, JAVASCRIPT, "export default { fetch() {} }").await.refused(500, "InternalError");
+    assert!(failure.contains("this host cannot pack it"), "{failure}");
+
+    let file = cluster.temp_dir().join("writer");
+    fs::write(&file, cluster.naru(&["access", "grant", "writer", "-n=ann", "--role=view"]).ok()).unwrap();
+    for line in [
+        "create role create --verb=create --resource=applications.naru.dev",
+        "create rolebinding create --role=create --group=system:authenticated",
+    ] {
+        cluster.kubectl().run(&line.split(' ').chain(["-n=ann"]).collect::<Vec<_>>()).ok();
+    }
+    let (writer, hello) = (Api::with(&file).await, fs::read(sample("hello")).unwrap());
+    let refusal = put(&writer, PATH, WASM, hello).await.refused(403, "Forbidden");
+    assert!(refusal.contains("cannot "), "{refusal}");
+    assert!(!refusal.contains("\"applications\""), "{refusal}");
 }

@@ -19,7 +19,7 @@ use super::{
     responses::json_response,
 };
 use crate::{
-    deployer::{DeployError, Format, Job},
+    deployer::{DeployError, Format},
     images::{Upload, UploadLimits},
 };
 
@@ -52,7 +52,7 @@ pub async fn handle(exchange: Exchange<'_>, namespace: &str, name: &str) -> Resu
     let format = check(&exchange, namespace, name)?;
 
     let slot = deployer.slots.take(namespace).await;
-    let job = Job::new(format, namespace, name).map_err(|error| explain(error.into()))?;
+    let job = deployer.job(format, namespace, name).map_err(|error| explain(error.into()))?;
     let mut pieces = body::pieces(exchange.body).fuse();
     let upload = Upload::receive(job.file(), &mut pieces, UploadLimits::NAMESPACED.with_max_bytes(MAX_BYTES));
     let upload = match upload.await {
@@ -104,14 +104,19 @@ fn check(exchange: &Exchange<'_>, namespace: &str, name: &str) -> Result<Format,
 }
 
 fn explain(error: DeployError) -> ApiError {
-    match error {
-        DeployError::Failed(message) => ApiError::Denied(Box::new(Status {
-            code: Some(StatusCode::UNPROCESSABLE_ENTITY.as_u16().into()),
-            status: Some("Failure".into()),
-            reason: Some("Invalid".into()),
-            message: Some(message),
-            ..Status::default()
-        })),
-        DeployError::Io(_) => ApiError::Internal(error.to_string()),
-    }
+    let DeployError::Failed { status, log } = error else { return ApiError::Internal(error.to_string()) };
+    let reason = match status {
+        403 => "Forbidden",
+        409 => "Conflict",
+        422 => "Invalid",
+        503 => "ServiceUnavailable",
+        _ => "InternalError",
+    };
+    ApiError::Denied(Box::new(Status {
+        code: Some(status.into()),
+        status: Some("Failure".into()),
+        reason: Some(reason.into()),
+        message: Some(log),
+        ..Status::default()
+    }))
 }

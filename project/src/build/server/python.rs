@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     base_image::BaseImage,
-    build::{built::Built, interpreter, output, process, python::REFUSAL_RECORD},
+    build::{BuildMode, built::Built, interpreter, output, process, python::REFUSAL_RECORD},
     detect::{python::Python, server::PYTHON_PORT},
     file_rules::selection,
     manifest::{naru_toml::FILE_NAME, python_requirement::minor_version},
@@ -37,13 +37,18 @@ const MODULES: &[(&str, &str)] = interpreter::embed!["../../../../interpreters/p
 
 impl Python {
     /// Unless the user has named `base`, it gives way to an official image that the packages fit.
-    pub(super) async fn build_server(&self, mut base: BaseImage, is_named: bool) -> anyhow::Result<Built> {
+    pub(super) async fn build_server(
+        &self,
+        mut base: BaseImage,
+        is_named: bool,
+        mode: BuildMode,
+    ) -> anyhow::Result<Built> {
         let build_dir = output::create_build_dir(&self.dir)?.join("python-linux");
         let fallbacks = if is_named { Vec::new() } else { self.fallback_versions()? };
-        if let Some(version) = self.install(&build_dir, &base, &fallbacks).await? {
+        if let Some(version) = self.install(&build_dir, &base, &fallbacks, mode).await? {
             eprintln!("naru: the project's packages do not fit {}, so it gets Python {version}", base.name);
             base = pull(&format!("docker.io/library/python:{version}-slim"), &base.architecture).await?;
-            self.install(&build_dir, &base, &[]).await?;
+            self.install(&build_dir, &base, &[], mode).await?;
         }
         let installed = build_dir.join("packages").canonicalize()?;
         // That file has the URL of a package, which may have a token.
@@ -71,6 +76,7 @@ impl Python {
         build_dir: &Path,
         base: &BaseImage,
         fallbacks: &[&str],
+        mode: BuildMode,
     ) -> anyhow::Result<Option<String>> {
         let version = base.variable("PYTHON_VERSION").filter(|version| minor_version(version).is_some());
         let version = version.with_context(|| {
@@ -88,7 +94,7 @@ impl Python {
         let machine = if base.architecture == "arm64" { "aarch64" } else { "x86_64" };
         let mut command = Command::new("python3");
         command.arg("-Es").arg(scripts.join(INSTALL.0)).arg(build_dir).args([version, machine]);
-        command.arg(crate::user_cache::dir("interpreters")?).args(fallbacks);
+        command.arg(crate::user_cache::dir("interpreters")?).args(fallbacks).envs([mode.pip_variable()]);
         let outcome = process::run(INSTALL.0, command.current_dir(&self.dir)).await;
         if let Ok(reason) = fs::read_to_string(refusal) {
             bail!(reason);

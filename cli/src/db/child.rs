@@ -15,7 +15,7 @@ use naru_data_client::{
     databases::{DatabaseName, DatabaseOperation, DatabaseResponse},
 };
 use naru_sqlite_vfs::{
-    Database, Intent, Maintenance, PageCache, Scratch, Session, Unlimited,
+    Database, Intent, Maintenance, PageCache, Scratch, Session, Table, Unlimited,
     rusqlite::{Connection, types::Value},
 };
 use naru_wasi_shim::{MigrationStatus, migration_checksum, read_migrations, try_migration};
@@ -24,11 +24,12 @@ use tokio::runtime::Runtime;
 use super::{
     confinement,
     migrations::MigrationFiles,
-    pipe::{self, ALLOW_UNCONFINED, Job, MigrationReport, Report, Row, SOURCE_FILE, TARGET_FILE},
+    pipe::{self, ALLOW_UNCONFINED, Job, MigrationReport, Report, Rows, SOURCE_FILE, TARGET_FILE},
 };
 use crate::output;
 
 const CACHE_BYTES: usize = 32 << 20;
+const MESSAGE_ROWS: usize = 200;
 /// The database that a dump is loaded into, before it is checked like any other file.
 const LOADED_FILE: &str = "loaded.db";
 /// The copy of an imported database on which its pending migrations are tried.
@@ -175,21 +176,20 @@ fn open(name: DatabaseName, maintenance: Option<Maintenance>) -> Arc<Database> {
 
 fn run_sql(name: DatabaseName, sql: &str, scratch: Arc<Scratch>) -> anyhow::Result<()> {
     let runtime = runtime()?;
-    let mut last_columns: Vec<String> = Vec::new();
-    let on_row = move |columns: &[String], values: &[Value]| {
-        let changed = (last_columns != columns).then(|| columns.to_vec());
-        if let Some(columns) = &changed {
-            last_columns.clone_from(columns);
+    let on_rows = |Table { columns, rows }: &Table| {
+        // The rows of a write come at once, and could exceed the size of a message.
+        for rows in rows.chunks(MESSAGE_ROWS) {
+            let values = rows.iter().map(|row| row.iter().map(text).collect()).collect();
+            // Without a parent, this process is killed.
+            let _ = send(&Report::Rows(Rows { columns: columns.clone(), values }));
         }
-        // Without a parent, this process is killed.
-        let _ = send(&Report::Row(Row { columns: changed, values: values.iter().map(text).collect() }));
     };
     let result = runtime.block_on(async {
         let maintenance = Maintenance {
             scratch,
             report: Box::new(|progress| _ = send(&Report::Progress(progress.to_string()))),
         };
-        naru_sqlite_vfs::run_script(&open(name, Some(maintenance)), sql, on_row).await
+        naru_sqlite_vfs::run_script(&open(name, Some(maintenance)), sql, on_rows).await
     });
     runtime.shutdown_background();
     Ok(result?)

@@ -56,13 +56,13 @@ pub async fn first_value(
     sql: String,
 ) -> anyhow::Result<Option<String>> {
     let mut value: Option<String> = None;
-    let on_row = |row: pipe::Row| -> anyhow::Result<()> {
+    let on_rows = |rows: pipe::Rows| -> anyhow::Result<()> {
         if value.is_none() {
-            value = row.values.into_iter().next();
+            value = rows.values.into_iter().flatten().next();
         }
         Ok(())
     };
-    parent::run_sql(service, name, sql, on_row).await?;
+    parent::run_sql(service, name, sql, on_rows).await?;
     Ok(value)
 }
 
@@ -106,7 +106,7 @@ async fn run_sql(args: &DatabaseArgs, sql: Option<String>) -> anyhow::Result<()>
     let is_dump = sql.lines().next().is_some_and(|line| line.contains("foreign_keys="));
     let mut printer = rows::Printer::new(io::stdout().is_terminal(), output::say);
     let result =
-        parent::run_sql(&*database.cluster.service, &database.name, sql, |row| printer.print(row)).await;
+        parent::run_sql(&*database.cluster.service, &database.name, sql, |rows| printer.print(rows)).await;
     printer.flush()?;
     let hint = if is_dump { " (to load a dump, use `naru db import`)" } else { "" };
     result.with_context(|| format!("cannot run the statements on {}{hint}", database.name))

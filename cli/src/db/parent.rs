@@ -16,7 +16,7 @@ use tokio::{
 
 use super::{
     migrations::MigrationFiles,
-    pipe::{self, ALLOW_UNCONFINED, Job, MAX_REPORT_BYTES, MigrationReport, Report, Row},
+    pipe::{self, ALLOW_UNCONFINED, Job, MAX_REPORT_BYTES, MigrationReport, Report, Rows},
 };
 use crate::{output, signals};
 
@@ -36,7 +36,7 @@ pub async fn run_sql(
     service: &(dyn DataService + 'static),
     name: &DatabaseName,
     sql: String,
-    mut on_row: impl FnMut(Row) -> anyhow::Result<()>,
+    mut on_rows: impl FnMut(Rows) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let scratch_dir = std::env::var_os("TMPDIR").and_then(|dir| std::path::absolute(dir).ok());
     let job = Job::Sql {
@@ -65,7 +65,7 @@ pub async fn run_sql(
                         )))
                         .await?;
                 }
-                Report::Row(row) => on_row(row)?,
+                Report::Rows(rows) => on_rows(rows)?,
                 Report::Progress(text) => eprintln!("naru: {:.200}", output::printable(&text, &[])),
                 Report::Migrations(_) => bail!(UNEXPECTED),
                 Report::Finished(result) => return process.finish(result).await,
@@ -97,7 +97,7 @@ pub async fn compare_migrations(
             ) => process.send(&service.database(name, operation).await).await?,
             Report::Migrations(received) => report = Some(received),
             Report::Finished(result) => return process.finish(result).await.and(report.context(UNEXPECTED)),
-            Report::Request(_) | Report::Row(_) | Report::Progress(_) => bail!(UNEXPECTED),
+            Report::Request(_) | Report::Rows(_) | Report::Progress(_) => bail!(UNEXPECTED),
         }
     }
 }
@@ -111,7 +111,7 @@ pub async fn normalize(dir: &Path, migrations: MigrationFiles) -> anyhow::Result
         match process.receive().await? {
             Report::Migrations(received) => report = received,
             Report::Finished(result) => return process.finish(result).await.map(|()| report),
-            Report::Request(_) | Report::Row(_) | Report::Progress(_) => bail!(UNEXPECTED),
+            Report::Request(_) | Report::Rows(_) | Report::Progress(_) => bail!(UNEXPECTED),
         }
     }
 }
@@ -164,7 +164,7 @@ impl SqliteProcess {
             let _ = self.child.start_kill();
             bail!("SQLite has crashed or run out of memory ({})", self.child.wait().await?);
         };
-        ensure!(length <= MAX_REPORT_BYTES as u64, "a row has more than {} MiB", MAX_REPORT_BYTES >> 20);
+        ensure!(length <= MAX_REPORT_BYTES as u64, "some rows have more than {} MiB", MAX_REPORT_BYTES >> 20);
         let mut body = vec![0; length as usize];
         self.output.read_exact(&mut body).await.context("SQLite's process has stopped")?;
         postcard::from_bytes(&body)

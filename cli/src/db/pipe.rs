@@ -31,7 +31,7 @@ pub enum Job {
 pub enum Report {
     /// It names no database: the parent knows the only one.
     Request(DatabaseOperation),
-    Row(Row),
+    Rows(Rows),
     Progress(String),
     Migrations(MigrationReport),
     Finished(Result<(), String>),
@@ -47,11 +47,11 @@ pub struct MigrationReport {
     pub has_had_one: Option<bool>,
 }
 
+/// Some rows of one statement.
 #[derive(Serialize, Deserialize)]
-pub struct Row {
-    /// `None` if they are those of the row before.
-    pub columns: Option<Vec<String>>,
-    pub values: Vec<String>,
+pub struct Rows {
+    pub columns: Vec<String>,
+    pub values: Vec<Vec<String>>,
 }
 
 pub fn encode(message: &impl Serialize) -> Vec<u8> {

@@ -1,6 +1,6 @@
 //! Prints the rows of queries, with control characters escaped.
 
-use super::pipe::Row;
+use super::pipe::Rows;
 use crate::output::printable;
 
 /// A table is aligned in blocks of about this many bytes, so that any result can be printed.
@@ -12,6 +12,8 @@ const MAX_WIDTH: usize = 60;
 pub struct Printer<F> {
     is_table: bool,
     emit: F,
+    /// Those of the last rows.
+    columns: Vec<String>,
     /// The rows that are not printed yet, which may begin with a header.
     block: Vec<Vec<String>>,
     block_bytes: usize,
@@ -20,25 +22,29 @@ pub struct Printer<F> {
 
 impl<F: FnMut(String) -> anyhow::Result<()>> Printer<F> {
     pub fn new(is_table: bool, emit: F) -> Self {
-        Self { is_table, emit, block: Vec::new(), block_bytes: 0, has_printed: false }
+        Self { is_table, emit, columns: Vec::new(), block: Vec::new(), block_bytes: 0, has_printed: false }
     }
 
-    pub fn print(&mut self, row: Row) -> anyhow::Result<()> {
-        let escaped = |cells: &[String]| cells.iter().map(|cell| printable(cell, &[])).collect::<Vec<_>>();
-        let values = escaped(&row.values);
+    pub fn print(&mut self, Rows { columns, values }: Rows) -> anyhow::Result<()> {
+        let escaped = |cells: &Vec<String>| cells.iter().map(|cell| printable(cell, &[])).collect::<Vec<_>>();
         if !self.is_table {
-            return (self.emit)(values.join("\t"));
+            return (self.emit)(
+                values.iter().map(|row| escaped(row).join("\t")).collect::<Vec<_>>().join("\n"),
+            );
         }
-        if let Some(columns) = &row.columns {
+        if columns != self.columns {
             self.flush()?;
             if self.has_printed {
                 (self.emit)(String::new())?;
             }
-            self.block.push(escaped(columns));
+            self.block.push(escaped(&columns));
+            self.columns = columns;
         }
-        self.block_bytes +=
-            size_of::<Row>() + values.iter().map(|value| size_of::<String>() + value.len()).sum::<usize>();
-        self.block.push(values);
+        for row in values.iter().map(escaped) {
+            self.block_bytes +=
+                size_of_val(&row) + row.iter().map(|value| size_of::<String>() + value.len()).sum::<usize>();
+            self.block.push(row);
+        }
         if self.block_bytes > BLOCK_BYTES { self.flush() } else { Ok(()) }
     }
 
@@ -74,8 +80,11 @@ mod tests {
             Ok(())
         });
         let cells = |text: &str| text.split(',').map(str::to_owned).collect::<Vec<_>>();
-        for (columns, values) in [(Some("id,na\nme"), "1,a\tb"), (None, "100,\x1b[2J"), (Some("n"), "2")] {
-            printer.print(Row { columns: columns.map(cells), values: cells(values) }).unwrap();
+        for (columns, values) in
+            [("id,na\nme", &["1,a\tb"][..]), ("id,na\nme", &["100,\x1b[2J"]), ("n", &["2", "3"])]
+        {
+            let values = values.iter().map(|row| cells(row)).collect();
+            printer.print(Rows { columns: cells(columns), values }).unwrap();
         }
         printer.flush().unwrap();
         lines
@@ -83,7 +92,7 @@ mod tests {
 
     #[test]
     fn rows_are_tables_or_lines_and_cannot_control_the_terminal() {
-        assert_eq!(printed(true), [r"id   na\nme", r"1    a\tb", r"100  \u{1b}[2J", "", "n", "2"]);
-        assert_eq!(printed(false), ["1\ta\\tb", "100\t\\u{1b}[2J", "2"]);
+        assert_eq!(printed(true), [r"id   na\nme", r"1    a\tb", r"100  \u{1b}[2J", "", "n", "2", "3"]);
+        assert_eq!(printed(false), ["1\ta\\tb", "100\t\\u{1b}[2J", "2\n3"]);
     }
 }

@@ -4,7 +4,7 @@ use std::{borrow::Cow, ops::Range, sync::Arc};
 
 use naru_data_client::Error;
 use rusqlite::{
-    Connection,
+    Connection, Statement,
     types::{Value, ValueRef},
 };
 
@@ -14,6 +14,9 @@ use crate::{Database, Intent, Session, VfsError, sql};
 const PARENTS_WITH_ACTIONS: &str = "SELECT DISTINCT k.\"table\" \
     FROM main.sqlite_schema AS t, pragma_foreign_key_list(t.name, 'main') AS k \
     WHERE t.type = 'table' AND t.rootpage > 0 AND k.on_delete IN ('CASCADE', 'SET NULL', 'SET DEFAULT')";
+
+/// The rows of a query are passed on when they have this many bytes.
+const BLOCK_BYTES: usize = 1 << 20;
 
 /// The result of a statement.
 #[derive(Debug, Default, PartialEq)]
@@ -39,7 +42,8 @@ pub enum ScriptError {
     Unknown { line: usize, error: VfsError },
 }
 
-/// Runs statements in order, and stops at the first error. `on_row` gets the names of the columns, and the values.
+/// Runs statements in order, and stops at the first error. `on_rows` gets the rows in blocks: those of a query while it runs,
+/// and those of a write once that has taken effect.
 ///
 /// They are one transaction, unless the script has its own, or a statement in its middle that works in none.
 ///
@@ -48,7 +52,7 @@ pub enum ScriptError {
 pub async fn run_script(
     database: &Arc<Database>,
     sql: &str,
-    mut on_row: impl FnMut(&[String], &[Value]) + Send + 'static,
+    on_rows: impl Fn(&Table) + Clone + Send + 'static,
 ) -> Result<(), ScriptError> {
     // SQLite would ignore the rest of the statement, which may be a `WHERE` clause.
     if sql.contains('\0') {
@@ -77,9 +81,10 @@ pub async fn run_script(
         for step in [begin, Some(statement), commit].into_iter().flatten() {
             let checked = check_foreign_keys(&mut session, step, &statements[index + 1..]).await;
             checked.map_err(|error| stopped(index, committed, error))?;
-            let table = session.query(step).await.map_err(|error| stopped(index, committed, error))?;
-            for row in &table.rows {
-                on_row(&table.columns, row);
+            let ran = run_statement(&mut session, step, on_rows.clone()).await;
+            let rest = ran.map_err(|error| stopped(index, committed, error))?;
+            if !rest.rows.is_empty() {
+                on_rows(&rest);
             }
             if !session.is_in_transaction() && !keeps_content(step) {
                 committed = Some(index);
@@ -91,6 +96,28 @@ pub async fn run_script(
         return Err(stopped(statements.len() - 1, committed, error));
     }
     Ok(())
+}
+
+/// Returns the rows that `on_block` has not got. Until it gets some, the statement may begin again.
+async fn run_statement(
+    session: &mut Session,
+    sql: &str,
+    on_block: impl Fn(&Table) + Send + 'static,
+) -> Result<Table, VfsError> {
+    let (text, mut has_passed_rows) = (sql.to_owned(), false);
+    let block_bytes = if keeps_content(sql) { BLOCK_BYTES } else { usize::MAX };
+    let work = move |connection: &mut Connection| {
+        if has_passed_rows {
+            let reason = "the rows are incomplete, since the version that they come from is no longer kept: run the query \
+                          again, and write its output to a file";
+            return Err(VfsError::Invalid(reason.into()));
+        }
+        Ok(Table::query_in_blocks(connection, &text, block_bytes, |block| {
+            has_passed_rows = true;
+            on_block(block);
+        })?)
+    };
+    session.execute(Intent::of(sql), work).await?
 }
 
 /// Refuses a statement that was written for foreign keys that are off, as they are by default in `sqlite3`. Here their actions
@@ -194,18 +221,45 @@ impl Session {
 impl Table {
     /// Runs one statement without parameters. Invalid text is replaced.
     pub fn query(connection: &Connection, sql: &str) -> rusqlite::Result<Self> {
-        let (mut statement, mut rows) = (connection.prepare(sql)?, Vec::new());
+        Self::query_in_blocks(connection, sql, usize::MAX, |_| ())
+    }
+
+    /// Passes the rows to `on_block` whenever they have `block_bytes`, and returns the rest.
+    fn query_in_blocks(
+        connection: &Connection,
+        sql: &str,
+        block_bytes: usize,
+        mut on_block: impl FnMut(&Self),
+    ) -> rusqlite::Result<Self> {
+        let (mut statement, mut rows, mut bytes) = (connection.prepare(sql)?, Vec::new(), 0);
         let mut cursor = statement.query([])?;
         while let Some(row) = cursor.next()? {
             let values = (0..row.as_ref().column_count()).map(|index| row.get_ref(index).map(owned));
-            rows.push(values.collect::<rusqlite::Result<Vec<_>>>()?);
+            let values = values.collect::<rusqlite::Result<Vec<_>>>()?;
+            bytes += values.iter().map(size).sum::<usize>();
+            rows.push(values);
+            if bytes >= block_bytes {
+                on_block(&Self { columns: column_names(row.as_ref())?, rows: std::mem::take(&mut rows) });
+                bytes = 0;
+            }
         }
         drop(cursor);
-        let names =
-            (0..statement.column_count()).map(|index| statement.column_name(index).map(str::to_owned));
-        let columns = names.collect::<rusqlite::Result<_>>()?;
-        Ok(Self { columns, rows })
+        Ok(Self { columns: column_names(&statement)?, rows })
     }
+}
+
+fn column_names(statement: &Statement<'_>) -> rusqlite::Result<Vec<String>> {
+    (0..statement.column_count()).map(|index| statement.column_name(index).map(str::to_owned)).collect()
+}
+
+/// In bytes of memory.
+fn size(value: &Value) -> usize {
+    let content = match value {
+        Value::Text(text) => text.len(),
+        Value::Blob(bytes) => bytes.len(),
+        Value::Null | Value::Integer(_) | Value::Real(_) => 0,
+    };
+    size_of::<Value>() + content
 }
 
 fn owned(value: ValueRef<'_>) -> Value {

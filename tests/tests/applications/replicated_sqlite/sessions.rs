@@ -2,7 +2,9 @@
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
-use naru_sqlite_vfs::Session;
+use naru_sqlite_vfs::{Session, Table, run_script};
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
 
 use super::store::Network;
 
@@ -80,6 +82,31 @@ async fn no_cache_outlives_a_restore() {
     // The file's change counter is then the same as the one that `first` has seen.
     check(&mut second, &[("INSERT INTO t VALUES ('new')", "Ok")]).await;
     check(&mut first, &[("SELECT * FROM t", r#"[[Text("new")]]"#)]).await;
+}
+
+#[tokio::test]
+async fn a_script_streams_the_rows_of_a_query_and_never_repeats_them() {
+    let (network, [mut writer, _]) = two_containers().await;
+    let fill = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i FROM n LIMIT 2000) INSERT INTO t SELECT zeroblob(3000) FROM n";
+    check(&mut writer, &[(fill, "Ok")]).await;
+    let blocks = Arc::new(Mutex::new(Vec::new()));
+    let (counts, shared, runtime) = (blocks.clone(), network.clone(), Handle::current());
+    let count = move |table: &Table| counts.lock().push(table.rows.len());
+    run_script(&network.client(1 << 20), "SELECT * FROM t", count.clone()).await.unwrap();
+    let whole = std::mem::take(&mut *blocks.lock());
+    assert_eq!((whole.len(), whole.iter().sum::<usize>()), (6, 2000));
+
+    let overwrite = move |table: &Table| {
+        count(table);
+        runtime.block_on(async {
+            check(&mut Session::new(shared.client(1 << 20)), &[("UPDATE t SET a = randomblob(3000)", "Ok")])
+                .await;
+            shared.backend.collect().await;
+        });
+    };
+    let error = run_script(&network.client(1 << 20), "SELECT * FROM t", overwrite).await.unwrap_err();
+    assert!(error.to_string().contains("the rows are incomplete"), "{error}");
+    assert!(blocks.lock().iter().sum::<usize>() < 2000);
 }
 
 #[tokio::test]

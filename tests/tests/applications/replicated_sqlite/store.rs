@@ -117,7 +117,7 @@ impl Backend {
     }
 
     /// Drops all versions that only transactions need, also those that are being read.
-    async fn collect(&self) {
+    pub async fn collect(&self) {
         self.now.fetch_add(70_000, Relaxed);
         let executor = self.executor.lock().clone();
         executor.collect(&self.tenant).await.unwrap();

@@ -89,7 +89,7 @@ async fn check_read(session: &mut Session, known: &mut Vec<i64>, may_share: bool
 impl Bank {
     async fn open(seed: u64) -> Self {
         let network = Network::new(seed);
-        naru_sqlite_vfs::run_script(&network.client(0), SCHEMA, |_, _| ()).await.unwrap();
+        naru_sqlite_vfs::run_script(&network.client(0), SCHEMA, |_| ()).await.unwrap();
         Self { network, ledger: Mutex::default() }
     }
 

@@ -1,28 +1,28 @@
 //! `naru kv`: reads and writes the cluster's key-value store.
 
+mod store;
+
 use std::{
     collections::{BTreeSet, HashMap},
     fs::File,
     hash::{BuildHasher as _, RandomState},
-    io::{self, Read as _, Write as _},
+    io::{self, BufWriter, Read as _, Write as _},
     path::Path,
 };
 
 use anyhow::{Context as _, bail, ensure};
-use futures::{StreamExt as _, stream};
 use http::Request;
-use k8s_openapi::{ByteString, api::core::v1::Secret};
+use k8s_openapi::api::core::v1::Secret;
 use naru_application::{
     Application,
     names::{ApplicationName, BOUND_STORES, RUNTIME_CONFIG_KEY},
 };
-use naru_keyvalue::{API_GROUP, StoreList};
-use naru_keyvalue_client::{Attributes, Entry, MAX_VALUE_BYTES, check_store_name};
+use naru_keyvalue::StoreList;
+use naru_keyvalue_client::{Entry, MAX_VALUE_BYTES, check_store_name};
 use naru_oci_fallback::Progress;
-use naru_store::ValueAttributes;
 use naru_wasi_shim::redis_set_command;
-use serde::Deserialize;
-use serde_json::json;
+pub use store::KeyValueStore;
+use store::stores_path;
 
 use crate::{
     args::{KeyValueArgs, KeyValueCommand, OutputFormat},
@@ -34,104 +34,8 @@ use crate::{
 };
 
 const DEFAULT_STORE: &str = "default";
-/// The number of keys that an export reads at once.
-const CONCURRENT_READS: usize = 16;
 /// How far the server's clock may be ahead when it expires a key, in seconds.
 const CLOCK_SKEW_SECONDS: u64 = 60;
-
-/// One store of a namespace.
-pub struct KeyValueStore {
-    client: kube::Client,
-    path: String,
-}
-
-#[derive(Deserialize)]
-pub struct KeyList {
-    pub keys: Vec<String>,
-    /// Where the next page begins, if there is one.
-    #[serde(rename = "continue")]
-    pub cursor: Option<String>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct EntryResponse {
-    value: ByteString,
-    expires_at: Option<u64>,
-    metadata: Option<String>,
-}
-
-impl KeyValueStore {
-    pub fn new(client: kube::Client, namespace: &str, name: &str) -> Self {
-        Self { client, path: format!("{}/{name}", stores_path(namespace)) }
-    }
-
-    /// The page of keys at `cursor`, or the first one.
-    pub async fn keys(&self, cursor: Option<&str>) -> anyhow::Result<KeyList> {
-        let query = cursor.map(|cursor| format!("?continue={}", encoded(cursor))).unwrap_or_default();
-        Ok(self.client.request(Request::get(format!("{}/keys{query}", self.path)).body(Vec::new())?).await?)
-    }
-
-    pub async fn set(&self, key: &str, value: Vec<u8>) -> anyhow::Result<()> {
-        self.client.request_text(Request::put(self.value_url(key)).body(value)?).await?;
-        Ok(())
-    }
-
-    /// Sets a key with its expiry and metadata.
-    pub async fn set_with(
-        &self,
-        key: &str,
-        value: Vec<u8>,
-        attributes: ValueAttributes<'_>,
-    ) -> anyhow::Result<()> {
-        let ValueAttributes { expires_at, metadata } = attributes;
-        let entry = json!({ "value": ByteString(value), "expiresAt": expires_at, "metadata": metadata });
-        let body = serde_json::to_vec(&json!({ "set": entry }))?;
-        self.client.request_text(Request::patch(self.value_url(key)).body(body)?).await?;
-        Ok(())
-    }
-
-    pub async fn delete(&self, key: &str) -> anyhow::Result<()> {
-        self.client.request_text(Request::delete(self.value_url(key)).body(Vec::new())?).await?;
-        Ok(())
-    }
-
-    async fn entry(&self, key: &str) -> anyhow::Result<Option<Entry>> {
-        let request = Request::get(format!("{}&attributes=true", self.value_url(key))).body(Vec::new())?;
-        let response: Option<EntryResponse> = self.client.request(request).await?;
-        Ok(response.map(|EntryResponse { value, expires_at, metadata }| Entry {
-            value: value.0.into(),
-            attributes: Attributes { expires_at, metadata },
-        }))
-    }
-
-    /// Reads one entry after another, while others may change them.
-    async fn for_each(
-        &self,
-        mut visit: impl FnMut(String, Entry) -> anyhow::Result<()>,
-    ) -> anyhow::Result<()> {
-        let mut cursor = None::<String>;
-        loop {
-            let page = self.keys(cursor.as_deref()).await?;
-            let read = |key: String| async move { (self.entry(&key).await, key) };
-            let mut entries = stream::iter(page.keys).map(read).buffered(CONCURRENT_READS);
-            while let Some((entry, key)) = entries.next().await {
-                // The key may have expired since it was listed.
-                if let Some(entry) = entry? {
-                    visit(key, entry)?;
-                }
-            }
-            cursor = page.cursor;
-            if cursor.is_none() {
-                return Ok(());
-            }
-        }
-    }
-
-    fn value_url(&self, key: &str) -> String {
-        format!("{}/values?key={}", self.path, encoded(key))
-    }
-}
 
 pub async fn run(args: KeyValueArgs) -> anyhow::Result<()> {
     let needs_application =
@@ -238,10 +142,6 @@ pub async fn list_stores(client: &kube::Client, namespace: &str) -> anyhow::Resu
     crate::retry::retry(|| client.request(request.clone())).await
 }
 
-fn stores_path(namespace: &str) -> String {
-    format!("/apis/{API_GROUP}/v1/namespaces/{namespace}/stores")
-}
-
 async fn list_keys(store: &KeyValueStore, format: OutputFormat) -> anyhow::Result<()> {
     let mut for_json = Vec::new();
     let mut cursor = None;
@@ -276,12 +176,8 @@ async fn export_store(store: &KeyValueStore, name: &str, file: &Path) -> anyhow:
 }
 
 /// Writes a Redis command for each key, and returns their number. Fails unless a second reading finds the same entries.
-async fn write_commands(
-    store: &KeyValueStore,
-    mut file: &File,
-    progress: &Progress,
-) -> anyhow::Result<usize> {
-    let (hasher, mut written) = (RandomState::new(), HashMap::new());
+async fn write_commands(store: &KeyValueStore, file: &File, progress: &Progress) -> anyhow::Result<usize> {
+    let (hasher, mut written, mut file) = (RandomState::new(), HashMap::new(), BufWriter::new(file));
     let write = |key: String, entry: Entry| {
         let command = redis_set_command(&key, &entry);
         file.write_all(&command)?;
@@ -290,6 +186,7 @@ async fn write_commands(
         anyhow::Ok(())
     };
     store.for_each(write).await?;
+    file.flush()?;
     let count = written.len();
     let compare = |key: String, entry: Entry| {
         let hash = hasher.hash_one(redis_set_command(&key, &entry));
@@ -334,13 +231,10 @@ fn table(list: &StoreList) -> String {
     lines.join("\n")
 }
 
-fn encoded(text: &str) -> String {
-    form_urlencoded::byte_serialize(text.as_bytes()).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use kube::client::Body;
+    use serde_json::json;
 
     use super::*;
 
@@ -355,8 +249,11 @@ mod tests {
             (entry("AAAA", Some(1 << 50)), json!(null), true),
             (json!(null), entry("AAAA", None), true),
         ] {
-            let keys = json!({ "keys": ["key"] });
-            let mut bodies = [&keys, &first, &keys, &second].map(ToString::to_string).into_iter();
+            let page = |entry: &serde_json::Value| {
+                json!({ "entries": if entry.is_null() { json!({}) } else { json!({ "key": entry }) } })
+                    .to_string()
+            };
+            let mut bodies = [&first, &second].map(page).into_iter();
             let server = tower::service_fn(move |_: Request<Body>| {
                 let body = Body::from(bodies.next().unwrap().into_bytes());
                 std::future::ready(io::Result::Ok(http::Response::new(body)))

@@ -1,9 +1,8 @@
 //! Finds an application's data in the cluster's stores and the other workloads that use it, and deletes it.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use anyhow::Context as _;
-use futures::{TryStreamExt as _, stream};
 use kube::{Api, Client, api::ListParams};
 use naru_application::{
     data_users::{DataUsers, Workloads},
@@ -21,9 +20,6 @@ use crate::{
     data::ApiService,
     key_value::{KeyValueStore, list_stores},
 };
-
-/// Keys that are deleted at once. Concurrent writes share one fsync.
-const CONCURRENT_DELETES: usize = 32;
 
 pub async fn read(client: &Client, name: &ApplicationName) -> anyhow::Result<StoredData> {
     let service: &dyn DataService = &ApiService::new(client.clone(), &name.namespace);
@@ -69,24 +65,11 @@ pub async fn users(api: &ApplicationApi) -> anyhow::Result<DataUsers> {
 /// Deletes `data` with the user's own rights.
 pub async fn delete(client: &Client, name: &ApplicationName, data: &StoredData) -> anyhow::Result<()> {
     for store in &data.stores {
-        clear(&KeyValueStore::new(client.clone(), &name.namespace, store)).await?;
+        KeyValueStore::new(client.clone(), &name.namespace, store).retain(&BTreeSet::new()).await?;
     }
     let service: &dyn DataService = &ApiService::new(client.clone(), &name.namespace);
     let deleted = service.delete_all_of(&name.name, &data.databases, &data.containers, &data.queues).await;
     deleted.context("its databases, blobs and messages are not all deleted")
-}
-
-async fn clear(store: &KeyValueStore) -> anyhow::Result<()> {
-    let mut cursor = None;
-    loop {
-        let page = store.keys(cursor.as_deref()).await?;
-        let keys = stream::iter(page.keys.iter().map(Ok));
-        keys.try_for_each_concurrent(CONCURRENT_DELETES, |key| store.delete(key)).await?;
-        cursor = page.cursor;
-        if cursor.is_none() {
-            return Ok(());
-        }
-    }
 }
 
 async fn list<K: Kind>(api: &ApplicationApi) -> anyhow::Result<Vec<Arc<K>>> {

@@ -6,11 +6,11 @@ use std::{
 };
 
 use anyhow::{Context as _, anyhow, ensure};
-use bytes::Bytes;
-use futures::{FutureExt as _, TryFutureExt as _, TryStreamExt as _, future::BoxFuture, stream};
+use futures::future::BoxFuture;
 use naru_application::names::ApplicationName;
-use naru_backup::{ApplicationData, ApplicationTarget, WriteValuesError};
+use naru_backup::{ApplicationData, ApplicationTarget, StoredValue, WriteValuesError};
 use naru_data_client::{DataService, Error, Request, Response};
+use naru_keyvalue_client::{Attributes, Entry};
 use naru_store::ValueAttributes;
 use tokio_util::sync::CancellationToken;
 
@@ -24,8 +24,6 @@ use crate::{
     output,
 };
 
-/// Keys that are deleted at once. Concurrent writes share one fsync.
-const CONCURRENT_DELETES: usize = 32;
 const OUTSIDE_STORES: &str = "the stores that its runtime configuration puts into Redis or S3 stay as they are: the application \
                               does not read the cluster's copies of those";
 
@@ -176,44 +174,28 @@ impl ApplicationTarget for ApiTarget {
         store: &'a str,
         kept: &'a BTreeSet<String>,
     ) -> BoxFuture<'a, Result<(), WriteValuesError>> {
-        retain_keys(self.store(store), kept)
-            .map_err(|error| WriteValuesError(output::sentence(&error)))
-            .boxed()
+        Box::pin(async move {
+            self.store(store).retain(kept).await.map_err(|error| WriteValuesError(output::sentence(&error)))
+        })
     }
 
     fn set<'a>(
         &'a self,
         store: &'a str,
-        key: &'a str,
-        value: Bytes,
-        attributes: ValueAttributes<'a>,
+        values: Vec<StoredValue<'a>>,
     ) -> BoxFuture<'a, Result<(), WriteValuesError>> {
+        let entries = values.into_iter().map(|(key, value, ValueAttributes { expires_at, metadata })| {
+            (
+                key,
+                Entry { value, attributes: Attributes { expires_at, metadata: metadata.map(String::from) } },
+            )
+        });
+        let entries = entries.collect();
         Box::pin(async move {
-            let store = self.store(store);
-            let written = if attributes == ValueAttributes::default() {
-                store.set(key, value.into()).await
-            } else {
-                store.set_with(key, value.into(), attributes).await
-            };
-            written.map_err(|error| WriteValuesError(output::sentence(&error)))
+            self.store(store)
+                .set_all(entries)
+                .await
+                .map_err(|error| WriteValuesError(output::sentence(&error)))
         })
-    }
-}
-
-async fn retain_keys(store: KeyValueStore, kept: &BTreeSet<String>) -> anyhow::Result<()> {
-    let (store, mut cursor) = (&store, None::<String>);
-    loop {
-        let mut page = store.keys(cursor.as_deref()).await?;
-        page.keys.retain(|key| !kept.contains(key));
-        let keys = stream::iter(page.keys.into_iter().map(anyhow::Ok));
-        keys.try_for_each_concurrent(
-            CONCURRENT_DELETES,
-            |key: String| async move { store.delete(&key).await },
-        )
-        .await?;
-        cursor = page.cursor;
-        if cursor.is_none() {
-            return Ok(());
-        }
     }
 }

@@ -12,7 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
+use futures::future::BoxFuture;
 use naru_data_client::{
     DataService, Error, Record, Replay, Request, Response,
     blobs::{BlobOperation, BlobResponse},
@@ -23,8 +23,8 @@ use tokio::runtime::Handle;
 
 use crate::{Contents, NAMESPACES, OnProgress, RestoreError, SnapshotSource, Summary, read::Part};
 
-/// The values that are written at once. Concurrent writes share one fsync.
-const CONCURRENT_VALUES: usize = 32;
+/// Values are read until they have this many bytes, as the quota counts them, and then written together.
+const BATCH_BYTES: u64 = 4 << 20;
 
 /// The data of one application that a snapshot has.
 #[derive(Debug)]
@@ -47,6 +47,9 @@ pub struct ApplicationData {
 #[error("{0}")]
 pub struct WriteValuesError(pub String);
 
+/// A key, its value and its attributes.
+pub type StoredValue<'a> = (&'a str, Bytes, ValueAttributes<'a>);
+
 /// The namespace of a running cluster that gets an application's data.
 pub trait ApplicationTarget: Sync {
     fn data(&self) -> &dyn DataService;
@@ -56,13 +59,11 @@ pub trait ApplicationTarget: Sync {
         store: &'a str,
         kept: &'a BTreeSet<String>,
     ) -> BoxFuture<'a, Result<(), WriteValuesError>>;
-    /// Sets a key. If it has expired since the snapshot, it is absent afterwards.
+    /// Sets these keys. One that has expired since the snapshot is absent afterwards.
     fn set<'a>(
         &'a self,
         store: &'a str,
-        key: &'a str,
-        value: Bytes,
-        attributes: ValueAttributes<'a>,
+        values: Vec<StoredValue<'a>>,
     ) -> BoxFuture<'a, Result<(), WriteValuesError>>;
 }
 
@@ -156,18 +157,22 @@ impl SnapshotSource {
             runtime.block_on(target.retain_keys(store, keys)).map_err(RestoreError::Values)?;
         }
         loop {
-            let next = || data.filter.next_value(values).transpose();
-            let batch: io::Result<Vec<_>> = std::iter::from_fn(next).take(CONCURRENT_VALUES).collect();
-            let batch = batch.map_err(|_| self.damaged())?;
+            let (mut batch, mut bytes) = (Vec::new(), 0);
+            while bytes < BATCH_BYTES
+                && let Some(entry) = data.filter.next_value(values).map_err(|_| self.damaged())?
+            {
+                bytes += entry.value_size();
+                batch.push(entry);
+            }
             if batch.is_empty() {
                 return Ok(());
             }
-            let writes = stream::iter(&batch).map(|entry| {
-                let (store, key) = store_and_key(entry);
-                target.set(store, key, entry.value(), entry.attributes())
-            });
-            let written = writes.buffer_unordered(CONCURRENT_VALUES).try_collect::<()>();
-            runtime.block_on(written).map_err(RestoreError::Values)?;
+            for entries in batch.chunk_by(|a, b| store_and_key(a).0 == store_and_key(b).0) {
+                let values =
+                    entries.iter().map(|entry| (store_and_key(entry).1, entry.value(), entry.attributes()));
+                let written = target.set(store_and_key(&entries[0]).0, values.collect());
+                runtime.block_on(written).map_err(RestoreError::Values)?;
+            }
         }
     }
 

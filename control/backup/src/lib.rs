@@ -36,7 +36,7 @@ mod volumes; // Backups of volumes, beside the snapshots.
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-pub use application::{ApplicationData, ApplicationTarget, WriteValuesError};
+pub use application::{ApplicationData, ApplicationTarget, StoredValue, WriteValuesError};
 pub use bucket::{Bucket, BucketError};
 pub use contents::Contents;
 pub use encryption::{DecryptionError, ReadKeyError, SnapshotKey};

@@ -7,6 +7,7 @@
 
 mod client_clock; // Expiries by the clock of a pod's host.
 mod corrections; // Of the expiries that a wrong clock has set.
+mod entries; // Batches for exports and restores.
 mod error;
 mod expiry; // Hides and deletes expired keys.
 mod group;
@@ -21,6 +22,7 @@ mod upkeep; // The leader's tasks.
 #[cfg(test)]
 mod tests;
 
+pub use entries::{EntryPage, JsonEntry};
 pub use naru_guest_store::OWNED_STORE_PREFIX;
 pub use pod_server::PodServer;
 pub use service::{KeyValue, StoreList, StoreUsage};

@@ -66,7 +66,7 @@ pub async fn execute(group: &Group, tenant: &Tenant, request: &Request) -> Resul
         }
         // Boxed, so that the future of a plain operation stays small.
         Operation::SetEntry { key: name, entry } => {
-            Box::pin(set_entry(group, tenant, key(name), entry)).await
+            Box::pin(set_entries(group, tenant, vec![(key(name), entry)])).await.map(|()| Response::Done)
         }
         Operation::Set(pairs) => {
             let ops = pairs.iter().map(|(name, value)| op(name, set(value))).collect();
@@ -123,30 +123,32 @@ fn get(view: &Snapshot, keys: impl Iterator<Item = Key>) -> Result<Response, Err
     Ok(Response::Values(values))
 }
 
-async fn set_entry(
+pub async fn set_entries(
     group: &Group,
     tenant: &Tenant,
-    key: Key,
-    entry: &protocol::Entry,
-) -> Result<Response, Error> {
-    let protocol::Attributes { expires_at, metadata } = &entry.attributes;
-    let attributes = ValueAttributes { expires_at: *expires_at, metadata: metadata.as_deref() };
-    let has_passed = match expires_at {
-        Some(time) => {
-            let clock = group.kind.corrections.observe(group.started().await?, &Clock::system()).await;
-            // Without a leader, the write reports the error.
-            has_really_passed(*time, &clock.unwrap_or_else(|_| Clock::system().history()))
-        }
-        None => false,
+    entries: Vec<(Key, &protocol::Entry)>,
+) -> Result<(), Error> {
+    let mut clock = None;
+    if entries.iter().any(|(_, entry)| entry.attributes.expires_at.is_some()) {
+        let observed = group.kind.corrections.observe(group.started().await?, &Clock::system()).await;
+        // Without a leader, the write reports the error.
+        clock = Some(observed.unwrap_or_else(|_| Clock::system().history()));
+    }
+    let op = |(key, entry): (Key, &protocol::Entry)| {
+        let protocol::Attributes { expires_at, metadata } = &entry.attributes;
+        let attributes = ValueAttributes { expires_at: *expires_at, metadata: metadata.as_deref() };
+        // Keys are deleted in the order of their expiry, so no namespace may put its own in front of all others.
+        let change =
+            if expires_at.zip(clock.as_ref()).is_some_and(|(time, clock)| has_really_passed(time, clock)) {
+                Change::Delete
+            } else {
+                Change::Value(ValueWrite::set_with(&entry.value, attributes, tenant.quota))
+            };
+        Op { key, precondition: Precondition::Any, change }
     };
-    // Keys are deleted in the order of their expiry, so no namespace may put its own in front of all others.
-    let change = if has_passed {
-        Change::Delete
-    } else {
-        Change::Value(ValueWrite::set_with(&entry.value, attributes, tenant.quota))
-    };
-    match transact(group, vec![Op { key, precondition: Precondition::Any, change }]).await? {
-        Transacted::Applied(_) => Ok(Response::Done),
+    let ops = entries.into_iter().map(op).collect();
+    match transact(group, ops).await? {
+        Transacted::Applied(_) => Ok(()),
         Transacted::Rejected(_) => Err(quota_exceeded(group, tenant)),
     }
 }

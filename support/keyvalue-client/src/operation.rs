@@ -116,7 +116,7 @@ impl Attributes {
         self.metadata.as_ref().map_or(0, String::len)
     }
 
-    fn check(&self) -> Result<(), Error> {
+    pub fn check(&self) -> Result<(), Error> {
         if let Some(time) = self.expires_at.filter(|time| *time > MAX_EXPIRY) {
             return Err(Error::Invalid(format!(
                 "the expiry {time} is after the year 9999: give it as Unix time in seconds"

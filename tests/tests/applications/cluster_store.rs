@@ -64,6 +64,7 @@ pub async fn eventually_status(api: &Api, path: &str, headers: &[(&str, &str)], 
 
 async fn check_roles(api: &Api) {
     let (keys, value) = (format!("{STORES}/default/keys"), format!("{STORES}/default/values?key=visits"));
+    let batch = format!("{STORES}/default/values");
     for (role, allowed, status) in [("view", STORES, 403), ("edit", &keys, 200)] {
         let binding = json!({
             "metadata": { "name": role },
@@ -79,6 +80,8 @@ async fn check_roles(api: &Api) {
             ("GET", &keys, ""),
             ("GET", &value, ""),
             ("PATCH", &value, r#"{"increment": 0}"#),
+            ("GET", &batch, ""),
+            ("PATCH", &batch, r#"{"deleteAll": ["other"]}"#),
             ("DELETE", &value, ""),
             ("PUT", &value, "1"),
         ] {
@@ -86,6 +89,62 @@ async fn check_roles(api: &Api) {
             assert_eq!(api.send(method, &path.replace("shop", "default"), &user, body).await.status, 403);
         }
     }
+}
+
+#[tokio::test]
+async fn batches_export_and_restore_many_keys_and_large_values() {
+    let cluster = Cluster::start();
+    let api = Api::of(&cluster).await;
+    create_shop(&api).await;
+    let path = format!("{STORES}/web/values");
+    let write = async |body: Value| api.send("PATCH", &path, &[], body.to_string()).await;
+    let set =
+        async |entries: Vec<(String, Value)>| write(json!({ "setAll": Value::from_iter(entries) })).await;
+    let small = |number: usize| {
+        (format!("\"é/{number}"), json!({ "value": "AAAA", "expiresAt": 1_u64 << 35, "metadata": "m" }))
+    };
+    for range in [0..1000, 1000..1200] {
+        set(range.map(small).collect()).await.expect(200);
+    }
+    for number in 0..5 {
+        let entry = json!({ "value": BASE64.encode(vec![number; MAX_VALUE_BYTES]) });
+        set(vec![(format!("large{number}"), entry)]).await.expect(200);
+    }
+    set((2000..3001).map(small).collect()).await.refused(400, "BadRequest");
+    set(vec![small(2000), ("late".into(), json!({ "value": "", "expiresAt": u64::MAX }))])
+        .await
+        .refused(400, "BadRequest");
+
+    let file = |name: &str| cluster.temp_dir().join(name).display().to_string();
+    let export = |name: &str| {
+        let report = cluster.naru(&["kv", "export", &file(name), "--store=web", "-n=shop"]).ok();
+        assert!(report.contains(": 1205 ("), "{report}");
+        fs::read(file(name)).unwrap()
+    };
+    let before = export("before");
+    cluster.naru(&["snapshot", "save", &file("snapshot")]).ok();
+    write(json!({ "deleteAll": ["large0", small(7).0] })).await.expect(200);
+    set((2000..3000).map(small).collect()).await.expect(200);
+    cluster.naru(&["snapshot", "restore", &file("snapshot"), "--app=web", "-n=shop", "--yes"]).ok();
+    let is_same = export("after") == before;
+    assert!(is_same);
+
+    // A page would show keys to one who may only read the values of keys that they know.
+    let rbac = "/apis/rbac.authorization.k8s.io/v1/namespaces/shop";
+    let rules =
+        json!([{ "apiGroups": ["keyvalue.naru.dev"], "resources": ["stores/values"], "verbs": ["get"] }]);
+    api.post(&format!("{rbac}/roles"), &json!({ "metadata": { "name": "values" }, "rules": rules }))
+        .await
+        .expect(201);
+    let binding = json!({
+        "metadata": { "name": "values" },
+        "roleRef": { "kind": "Role", "name": "values" },
+        "subjects": [{ "kind": "User", "name": "kim" }],
+    });
+    api.post(&format!("{rbac}/rolebindings"), &binding).await.expect(201);
+    let kim = [("impersonate-user", "kim")];
+    eventually_status(&api, &format!("{path}?key=large0"), &kim, 200).await;
+    api.send("GET", &path, &kim, "").await.refused(403, "Forbidden");
 }
 
 async fn check_quota(api: &Api, client: &Client) {

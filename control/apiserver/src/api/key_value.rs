@@ -5,7 +5,8 @@
 
 use http::{Method, Response, StatusCode};
 use k8s_openapi::ByteString;
-use naru_keyvalue_client::{self as protocol, Attributes, Entry, Error, Operation, Request};
+use naru_keyvalue::JsonEntry;
+use naru_keyvalue_client::{self as protocol, Error, Operation, Request};
 use naru_model::{ApiError, StoreOutage};
 use serde::Deserialize;
 use serde_json::json;
@@ -14,7 +15,7 @@ use super::{
     aggregated,
     body::Body,
     exchange::Exchange,
-    form,
+    form, key_value_batches,
     responses::{json_response, success, unaudited},
 };
 
@@ -28,15 +29,7 @@ enum AtomicUpdate {
         value: ByteString,
     },
     /// Unlike a parameter of PUT, this keeps the metadata out of the audit log.
-    Set(NewEntry),
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct NewEntry {
-    value: ByteString,
-    expires_at: Option<u64>,
-    metadata: Option<String>,
+    Set(JsonEntry),
 }
 
 /// Handles a request. `path` is what follows the API group.
@@ -63,6 +56,10 @@ pub async fn handle(mut exchange: Exchange<'_>, path: &str) -> Result<Response<B
         return Ok(json_response(StatusCode::OK, form::to_bytes(&stores)));
     }
     exchange.gather_for_store().await?;
+    if subresource == "values" && exchange.query.all("key").next().is_none() {
+        let body = key_value_batches::handle(exchange, key_value, &tenant, (namespace, store)).await?;
+        return Ok(unaudited("application/json", body));
+    }
     let name = exchange.query.text("key").to_owned();
     let request = Request { store: store.into(), operation: operation(exchange, subresource).await? };
     let body = match key_value.execute(&tenant, &request).await.map_err(api_error)? {
@@ -77,12 +74,7 @@ pub async fn handle(mut exchange: Exchange<'_>, path: &str) -> Result<Response<B
             form::to_bytes(&json!({ "keys": page.keys, "continue": page.cursor }))
         }
         protocol::Response::Counter(value) => form::to_bytes(&json!({ "value": value })),
-        protocol::Response::Entry(entry) => {
-            let entry = entry.map(|Entry { value, attributes: Attributes { expires_at, metadata } }| {
-                json!({ "value": ByteString(value.into()), "expiresAt": expires_at, "metadata": metadata })
-            });
-            form::to_bytes(&json!(entry))
-        }
+        protocol::Response::Entry(entry) => form::to_bytes(&entry.map(JsonEntry::from)),
         protocol::Response::Listing(_) => unreachable!("no request of the API lists attributes"),
     };
     Ok(unaudited("application/json", body))
@@ -94,8 +86,7 @@ async fn operation(exchange: Exchange<'_>, subresource: &str) -> Result<Operatio
         exchange.get_only()?;
         return Ok(Operation::List(parameter("continue")));
     }
-    let key =
-        parameter("key").ok_or_else(|| ApiError::BadRequest("the parameter \"key\" is missing".into()))?;
+    let key = parameter("key").unwrap_or_default();
     Ok(match exchange.parts.method {
         Method::GET if exchange.query.flag("attributes") => Operation::GetEntry(key),
         Method::GET => Operation::Get(vec![key]),
@@ -108,10 +99,7 @@ async fn operation(exchange: Exchange<'_>, subresource: &str) -> Result<Operatio
                 expected: expected.map(|bytes| bytes.0.into()),
                 value: value.0.into(),
             },
-            Ok(AtomicUpdate::Set(NewEntry { value, expires_at, metadata })) => {
-                let attributes = Attributes { expires_at, metadata };
-                Operation::SetEntry { key, entry: Entry { value: value.0.into(), attributes } }
-            }
+            Ok(AtomicUpdate::Set(entry)) => Operation::SetEntry { key, entry: entry.into() },
             // The parser's message could quote a value.
             Err(_) => {
                 return Err(ApiError::BadRequest(

@@ -28,6 +28,7 @@ mod html_links; // Links in pages that the proxy forwards.
 mod images;
 mod impersonation;
 mod key_value; // The guests' key-value store.
+mod key_value_batches;
 mod list;
 mod logs;
 mod managers; // Names of field managers.

@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
 use jiff::Timestamp;
 use naru_data::{Clock, Executor, LocalService, Tenant};
@@ -17,7 +16,7 @@ use tokio::sync::mpsc;
 
 use super::{go_on, key, put};
 use crate::{
-    ApplicationTarget, Backup, BackupSources, ClusterState, Contents, FORMAT, SnapshotSource,
+    ApplicationTarget, Backup, BackupSources, ClusterState, Contents, FORMAT, SnapshotSource, StoredValue,
     WriteValuesError,
 };
 
@@ -44,12 +43,12 @@ impl ApplicationTarget for Target {
     fn set<'a>(
         &'a self,
         store: &'a str,
-        key: &'a str,
-        value: Bytes,
-        attributes: ValueAttributes<'a>,
+        values: Vec<StoredValue<'a>>,
     ) -> BoxFuture<'a, Result<(), WriteValuesError>> {
-        let (value, ValueAttributes { expires_at, metadata }) = (String::from_utf8_lossy(&value), attributes);
-        self.log.send(format!("{store}: {key}={value} {expires_at:?} {metadata:?}")).unwrap();
+        for (key, value, ValueAttributes { expires_at, metadata }) in values {
+            let value = String::from_utf8_lossy(&value);
+            self.log.send(format!("{store}: {key}={value} {expires_at:?} {metadata:?}")).unwrap();
+        }
         std::future::ready(Ok(())).boxed()
     }
 }

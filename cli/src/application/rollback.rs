@@ -92,6 +92,12 @@ async fn prepare(args: &RollbackArgs, flags: &TargetArgs) -> anyhow::Result<Roll
     if record.version.workerd.as_ref().is_some_and(|workerd| workerd.has_objects()) {
         (wanted.spec.idle_timeout, wanted.spec.scale_to_zero) = (None, false);
     }
+    for path in wanted.spec.keep_logins(&api.application, &record.logins) {
+        notes.push(format!("{name} gets the login for {path} back, which version {} had", record.number));
+    }
+    if wanted.spec.logins != current.spec.logins {
+        super::withdrawal::record(&current.spec, &mut wanted);
+    }
     record_return(&mut wanted, record);
     let is_serving = current.status.as_ref().is_some_and(|status| status.version == Some(record.number));
     if !is_serving || current.spec.canary.is_some() {

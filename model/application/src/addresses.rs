@@ -98,6 +98,21 @@ impl Login {
     }
 }
 
+impl ApplicationSpec {
+    /// Adds those of `logins` that guard an address which this spec would leave open. Returns their paths.
+    pub fn keep_logins(&mut self, name: &ApplicationName, logins: &[Login]) -> Vec<String> {
+        let served = Addresses::new(name, self, &Entrance::default()).served;
+        let is_needed = |login: &&Login| {
+            self.logins.iter().all(|own| !is_within(login.path(), own.path()))
+                && served.iter().any(|address| login.part_of(address).is_some())
+        };
+        let kept: Vec<_> = logins.iter().filter(is_needed).cloned().collect();
+        let paths = kept.iter().map(|login| login.path().to_owned()).collect();
+        self.logins.extend(kept);
+        paths
+    }
+}
+
 impl Addresses {
     pub fn new(name: &ApplicationName, spec: &ApplicationSpec, entrance: &Entrance) -> Self {
         let served: Vec<_> = match (spec.expose.unwrap_or_default(), &spec.hosts[..]) {

@@ -145,6 +145,9 @@ pub struct VersionRecord {
     /// default, so that an upgrade of Naru replaces no pod.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub default_seccomp: bool,
+    /// Those of the spec, when this was last its version. They apply for as long as it serves, and a rollback restores them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub logins: Vec<crate::Login>,
     /// The fields that a rollback restores.
     pub version: Version,
 }

@@ -65,6 +65,7 @@ async fn applications_share_a_host_behind_logins_that_fail_closed() {
     paths_and_redirects_lead_to_their_applications(&shop).await;
     text_is_compressed_unless_the_file_says_no(&shop).await;
     passwords_follow_their_secret(&shop).await;
+    a_version_never_serves_without_the_login_that_it_had(&shop).await;
     a_service_decides_and_names_the_user(&shop).await;
     the_annotations_of_ingress_nginx_do_the_same(&shop).await;
     shop.project.naru(&["stop", "auth"]).ok();
@@ -146,11 +147,29 @@ async fn a_service_decides_and_names_the_user(shop: &Shop) {
     assert!(refusal.contains("there is no application or Service auth"), "{refusal}");
     shop.deploy("auth", "expose = 'private'").ok();
     shop.deploy("api", settings).ok();
-    let request = || shop.request("shop.localhost/api/orders").header("x-user", "root");
+    let request =
+        || shop.request("shop.localhost/api/orders").header("x-user", "root").header("remote-user", "root");
     let denial = send(request()).await;
     assert_eq!((denial.status().as_u16(), &*denial.text().await.unwrap()), (401, "sign in"));
     let headers = &seen(request().header("cookie", "session=ann")).await["headers"];
     assert_eq!([&headers["x-user"], &headers["x-other"]], [&json!("ann at /check/api/orders"), &Value::Null]);
+    assert!(!headers.to_string().contains("root"), "{headers}");
+}
+
+async fn a_version_never_serves_without_the_login_that_it_had(shop: &Shop) {
+    let open = "hosts = ['shop.localhost']\nenv.NEXT = 'true'";
+    let statuses = async || [shop.status("shop.localhost/admin").await, shop.status("shop.localhost/").await];
+    shop.project.write("src/index.js", "export default { fetch() { throw new Error('mistake') } }");
+    shop.deploy("web", open).refused();
+    assert_eq!(statuses().await, [401, 200]);
+    shop.project.write("src/index.js", WORKER);
+    shop.deploy("web", open).ok();
+    assert_eq!(statuses().await, [200, 200]);
+    let rollback = shop.project.naru(&["rollback"]);
+    assert!(rollback.stderr.contains("gets the login for /admin back"), "{rollback:?}");
+    assert_eq!(statuses().await, [401, 200]);
+    shop.deploy("web", "hosts = ['shop.localhost']").ok();
+    assert_eq!(statuses().await, [200, 200]);
 }
 
 async fn the_annotations_of_ingress_nginx_do_the_same(shop: &Shop) {

@@ -55,6 +55,7 @@ pub fn add(
         release,
         failed_requests: false,
         default_seccomp,
+        logins: Vec::new(),
         version,
     });
     number

@@ -165,7 +165,7 @@ impl Decisions<'_> {
             self.writes.extend(stop::writes(inputs));
             self.problems.push(NotReady::progressing("it is stopped while a release command has its volume"));
         }
-        let route = Route::new(inputs);
+        let route = Route::new(inputs, &self.status);
         let live_percent = route.canary_percent().or_else(|| canary::service_percent(inputs));
         self.status.canary_percent = live_percent;
         let percent = canary::percent(inputs, &self.status, live_percent);
@@ -197,7 +197,7 @@ impl Decisions<'_> {
                 self.adopt();
             }
             self.select_version();
-            let route = Route::new(inputs);
+            let route = Route::new(inputs, &self.status);
             self.expose(&route, route.canary_percent());
             let version = self.serving_version(Track::Stable).unwrap_or(&inputs.spec.version);
             let service =
@@ -255,6 +255,9 @@ impl Decisions<'_> {
             number
         });
         history::desire(&mut self.status, number);
+        if let Some(record) = history::record_mut(&mut self.status, number) {
+            record.logins.clone_from(&inputs.spec.logins);
+        }
     }
 
     /// The version that `track` must run now. The serving version gets new secrets before a failed one has its next attempt,

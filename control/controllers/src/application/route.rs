@@ -1,8 +1,8 @@
 //! Writes an application's HTTPRoute, and reads whether the gateway accepts it.
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
-use naru_application::{Addresses, route};
+use naru_application::{Addresses, ApplicationStatus, route};
 use naru_model::{Delete, owner::controller_reference};
 use naru_routing::{
     Gateway, HttpRoute, default_gateway,
@@ -29,8 +29,17 @@ pub struct Route<'a> {
 }
 
 impl<'a> Route<'a> {
-    pub fn new(inputs: &'a Inputs<'a>) -> Self {
-        let (entrance, addresses) = addresses(inputs.cache, &inputs.name, inputs.spec);
+    /// A version may rely on a login that its successor does not need, so it keeps that for as long as it serves.
+    pub fn new(inputs: &'a Inputs<'a>, status: &ApplicationStatus) -> Self {
+        let serving =
+            [status.version, status.canary_version].into_iter().filter_map(|number| status.record(number?));
+        let mut spec = Cow::Borrowed(inputs.spec);
+        for record in
+            serving.filter(|record| !record.logins.is_empty() && record.logins != inputs.spec.logins)
+        {
+            spec.to_mut().keep_logins(&inputs.name, &record.logins);
+        }
+        let (entrance, addresses) = addresses(inputs.cache, &inputs.name, &spec);
         let entry = inputs.entry(&key(inputs));
         Self {
             inputs,
@@ -74,7 +83,7 @@ impl<'a> Route<'a> {
         }
         let wanted =
             route::manifest(&inputs.name, inputs.spec, &self.addresses, canary_percent, self.live.as_ref());
-        let bypass = (!inputs.spec.logins.is_empty() && route::has_added_rules(&inputs.name, &wanted)).then(|| {
+        let bypass = (!self.addresses.logins.is_empty() && route::has_added_rules(&inputs.name, &wanted)).then(|| {
             NotReady::refused(format!(
                 "a rule that was added to the HTTPRoute {} leads to the application without its login: remove it",
                 inputs.name.name

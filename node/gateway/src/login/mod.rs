@@ -77,8 +77,9 @@ impl Login {
 /// `Authorization` is not among them. It proves nothing by itself, and visitors of the other rules need it.
 pub fn identity_headers(route: &Route) -> Vec<String> {
     let logins = route.rules.iter().flat_map(|rule| &rule.filters).filter_map(Filter::login);
-    let names =
-        logins.flat_map(naru_routing::Login::identity_headers).filter(|name| *name != "authorization");
+    let names = logins
+        .flat_map(|login| login.identity_headers().into_iter().chain([USER_HEADER]))
+        .filter(|name| *name != "authorization");
     let mut names: Vec<_> = names.map(|name| name.replace('_', "-")).collect();
     names.sort();
     names.dedup();

@@ -3,6 +3,7 @@
 import hashlib
 import json
 import os
+import shutil
 import sqlite3
 import subprocess
 import sys
@@ -111,12 +112,14 @@ class DefaultRelease(unittest.TestCase):
     def test_outside_the_working_directory_only_the_own_manage_py_runs(self) -> None:
         self.working_dir = self.root / "empty"
         self.working_dir.mkdir()
-        (self.root / "other").mkdir()
-        (self.root / "other/manage.py").write_text("raise SystemExit('another project')")
-        (self.site / "manage.py").write_text(FILES["manage.py"], newline="\r\n")
+        other = tempfile.TemporaryDirectory(prefix="a", dir="/dev/shm")
+        self.addCleanup(other.cleanup)
+        Path(other.name, "manage.py").write_text("raise SystemExit('another project')")
+        shutil.copytree(self.site, self.root, dirs_exist_ok=True)
+        (self.root / "manage.py").write_text(FILES["manage.py"], newline="\r\n")
         self.release(0, manage="manage.py")
         self.assertIn("username", self.columns())
-        (self.site / "manage.py").unlink()
+        (self.root / "manage.py").unlink()
         self.release(0, "cannot be loaded (FileNotFoundError", manage="manage.py")
 
     def test_a_file_outside_any_volume_is_refused(self) -> None:

@@ -29,7 +29,7 @@ GLIBC_MINOR = 36
 # The messages in which pip names a package that it cannot build or find.
 FAILED_PACKAGE = r"(?:Failed to build '|Failed building wheel for |No matching distribution found for |╰─> )([\w.-]+)(?:['\n<>=!~\[;])"
 # `target_pip.py` prints this in place of a build, while NARU_DRY_RUN is set.
-REFUSED_BUILD = r"naru: a dry run would build (.+)"
+REFUSED_BUILD = r"ERROR: a dry run would build (.+)"
 # pip logs this before its last attempt at a connection, and then goes on as if that index were empty.
 LAST_RETRY = "Retrying (Retry(total=0,"
 

@@ -15,6 +15,7 @@ sys.path.insert(0, SETTINGS["pip"])
 from pip._internal.cli import cmdoptions  # noqa: E402
 from pip._internal.cli.main import main  # noqa: E402
 from pip._internal.distributions.sdist import SourceDistribution  # noqa: E402
+from pip._internal.exceptions import InstallationError  # noqa: E402
 from pip._internal.index.package_finder import PackageFinder  # noqa: E402
 from pip._internal.models.search_scope import SearchScope  # noqa: E402
 from pip._internal.models.target_python import TargetPython  # noqa: E402
@@ -89,7 +90,7 @@ def refuse_builds() -> None:
     """`--only-binary` does not apply to a package with a URL or a path, and a requirements file can revoke it."""
 
     def refuse(distribution: SourceDistribution, *_: object, **__: object) -> None:
-        sys.exit(f"naru: a dry run would build {distribution.req.name or 'a package with a URL or a path'}")
+        raise InstallationError(f"a dry run would build {distribution.req.name or 'a package with a URL or a path'}")
 
     SourceDistribution.prepare_distribution_metadata = refuse
 

@@ -13,7 +13,7 @@ use crate::tree::{Tree, has_extension, read_lossy};
 
 const EXAMPLES: [&str; 4] = [".dev.vars.example", ".env.example", ".env.sample", ".env.template"];
 /// The default file of `wrangler types`. Its first interface has the bindings, variables and secrets.
-const WRANGLER_TYPES: &str = "worker-configuration.d.ts";
+pub const WRANGLER_TYPES: &str = "worker-configuration.d.ts";
 /// Naru sets these, or a server works without them.
 const UNNEEDED: [&str; 6] = ["DEBUG", "FLASK_ENV", "HOST", "HOSTNAME", "NODE_ENV", "PORT"];
 /// A build copies such variables into its code, and sees none of a deployment's.

@@ -4,6 +4,7 @@
 //! Advice warns, or stops a deployment. A detector that takes a value from such a search marks it as a guess.
 
 pub mod bundle; // The features that bundled JavaScript needs.
+mod bundle_code; // Tells the code of a bundle from its texts.
 pub mod code; // The ports and stores in a server's source code.
 pub mod data_files; // Files of data that a server rewrites.
 pub mod database_paths; // The file that Python's `sqlite3` opens.

@@ -159,19 +159,27 @@ pub fn awaits_schema(sources: &[(&str, String)], entry: &str) -> bool {
 
 /// `sources` are relative paths with their text. `entry` is `module:name` or `module:factory()`.
 pub fn find(sources: &[(&str, String)], entry: &str) -> Option<TableSetup> {
-    flask_migrations(sources, entry).or_else(|| in_statements(sources, entry))
+    alembic_migrations(sources, entry).or_else(|| in_statements(sources, entry))
 }
 
-/// Those of Flask-Migrate, unless the server's code may create the tables.
-fn flask_migrations(sources: &[(&str, String)], entry: &str) -> Option<TableSetup> {
-    let is_server = |file: &str| !file.starts_with("migrations/") && !file.starts_with("test");
+/// Those of Alembic, also through Flask-Migrate, unless the server's code may create the tables.
+fn alembic_migrations(sources: &[(&str, String)], entry: &str) -> Option<TableSetup> {
+    let is_alembic = |file: &str, source: &str| {
+        file == "migrations/env.py" || (file.ends_with("/env.py") && source.contains("from alembic import"))
+    };
+    let (file, source) = sources.iter().find(|(file, source)| is_alembic(file, source))?;
+    let is_server =
+        |other: &str| !other.starts_with(file.trim_end_matches("env.py")) && !other.starts_with("test");
     let has = |text: &str| sources.iter().any(|(file, source)| is_server(file) && source.contains(text));
-    let (file, _) = sources.iter().find(|(file, _)| *file == "migrations/env.py")?;
-    let (module, _) = entry.split_once(':')?;
-    (has("flask_migrate") && has("sqlite:") && !has("create_all") && !has("upgrade(")).then(|| TableSetup {
-        file: (*file).to_owned(),
-        command: Some(format!("flask --app {module} db upgrade")),
-    })
+    let command = if has("flask_migrate") {
+        format!("flask --app {} db upgrade", entry.split_once(':')?.0)
+    } else {
+        source.contains("alembic").then(|| "alembic upgrade head".to_owned())?
+    };
+    let may_create =
+        ["create_all", "upgrade(", "upgrade head", "\"upgrade\"", "'upgrade'"].into_iter().any(has);
+    ((has("sqlite:") || has("sqlite+")) && !may_create)
+        .then(|| TableSetup { file: (*file).to_owned(), command: Some(command) })
 }
 
 fn in_statements(sources: &[(&str, String)], entry: &str) -> Option<TableSetup> {
@@ -360,6 +368,24 @@ mod tests {
         ] {
             let sources = [("app.py", format!("import sqlite3\n{code}"))];
             assert_eq!(awaits_schema(&sources, "app:create_app()"), expected, "{code}");
+        }
+    }
+
+    #[test]
+    fn the_migrations_of_alembic_need_a_command_unless_the_server_runs_them() {
+        for (code, expected) in
+            [("", Some("alembic upgrade head")), ("command.upgrade(config, 'head')", None)]
+        {
+            let sources = [
+                ("app/main.py", format!("URL = 'sqlite:///a.db'\n{code}")),
+                ("alembic/env.py", "from alembic import context".into()),
+                ("alembic/versions/1.py", "def upgrade(): op.create_table('a')".into()),
+            ];
+            assert_eq!(
+                find(&sources, "app.main:app").and_then(|setup| setup.command).as_deref(),
+                expected,
+                "{code}"
+            );
         }
     }
 

@@ -4,6 +4,8 @@ use std::{collections::HashSet, sync::LazyLock};
 
 use regex::Regex;
 
+use super::bundle_code::without_texts;
+
 /// A name in a Worker's bundle that must be a binding.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct UndeclaredStore {
@@ -13,29 +15,39 @@ pub struct UndeclaredStore {
 
 impl UndeclaredStore {
     /// A bundle has all modules, so a name that it only calls is a binding, whatever a minifier has made of `env`. The JSON
-    /// `declarations` has the name of each binding.
-    pub fn find(bundle: &str, declarations: &str) -> Option<Self> {
+    /// `declarations` has the name of each binding. `types` is the output of `wrangler types`, with the stores that the author has.
+    pub fn find(bundle: &str, declarations: &str, types: &str) -> Vec<Self> {
         static NAME: LazyLock<Regex> = LazyLock::new(|| {
             let name = r"(?-u:\b)(?<name>[A-Z][A-Z0-9_]+)(?-u:\b)";
             let member = r"(?<member>\.(?:(?<call>put|get|getWithMetadata|list|prepare)\()?)";
-            // In code, only these words can follow a name.
-            let word = r" (?:as|extends|from|in|instanceof|of)(?-u:\b)|(?<prose> [A-Za-z])";
-            Regex::new(&format!("{name}(?:{member}|{word})?")).expect("the pattern is valid")
+            Regex::new(&format!("{name}{member}?")).expect("the pattern is valid")
         });
-        let (mut called, mut others) = (Vec::new(), HashSet::new());
-        for line in own_lines(bundle).chain([declarations]) {
-            for found in NAME.captures_iter(line) {
-                let name = found.name("name")?;
-                // In `$AB`, it is the end of another name.
-                if let Some(call) = found.name("call").filter(|_| !line[..name.start()].ends_with('$')) {
-                    called.push((name.as_str(), call.as_str() == "prepare"));
-                } else if found.name("member").or(found.name("prose")).is_none() {
-                    others.insert(name.as_str());
-                }
+        static TYPED: LazyLock<Regex> = LazyLock::new(|| {
+            Regex::new(r"(?m)^\s*(\w+): (D1Database|KVNamespace|R2Bucket)\b").expect("the pattern is valid")
+        });
+        static READ: LazyLock<Regex> =
+            LazyLock::new(|| Regex::new(r"(?-u)env\d*\.(\w+)").expect("the pattern is valid"));
+        let (code, mut called, mut others) =
+            (without_texts(bundle) + "\n" + declarations, Vec::new(), HashSet::new());
+        for found in NAME.captures_iter(&code) {
+            let name = found.name("name").expect("each match has it");
+            // In `$AB`, it is the end of another name.
+            if let Some(call) = found.name("call").filter(|_| !code[..name.start()].ends_with('$')) {
+                called.push((name.as_str(), call.as_str() == "prepare"));
+            } else if found.name("member").is_none() {
+                others.insert(name.as_str());
             }
         }
-        let (name, is_database) = called.into_iter().find(|(name, _)| !others.contains(name))?;
-        Some(Self { name: name.into(), is_database })
+        called.retain(|(name, _)| !others.contains(name));
+        let read: HashSet<_> = READ.captures_iter(&code).map(|found| found.extract::<1>().1[0]).collect();
+        for (_, [name, kind]) in TYPED.captures_iter(types).map(|found| found.extract()) {
+            if read.contains(name) && !declarations.contains(&format!("\"{name}\"")) {
+                called.push((name, kind == "D1Database"));
+            }
+        }
+        let mut seen = HashSet::new();
+        called.retain(|(name, _)| seen.insert(*name));
+        called.into_iter().map(|(name, is_database)| Self { name: name.into(), is_database }).collect()
     }
 
     pub fn describe(&self) -> String {
@@ -48,20 +60,11 @@ impl UndeclaredStore {
     }
 }
 
-/// Leaves out comments, and Naru's adapter, whose messages have names such as `KV`. esbuild puts each module's path before it.
-fn own_lines(bundle: &str) -> impl Iterator<Item = &str> {
-    let mut is_adapter = false;
-    bundle.lines().filter(move |line| {
-        if let Some(path) = line.strip_prefix("// ") {
-            is_adapter = path.contains(".naru/") && path.contains("/adapter/");
-        }
-        !is_adapter && !line.trim_start().starts_with("//")
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const TYPES: &str = "interface Env {\n\tmain: D1Database;\n\tMY_DB: D1Database;\n\tFILES?: R2Bucket;\n}";
 
     #[test]
     fn a_store_is_undeclared_if_the_bundle_only_calls_it() {
@@ -81,11 +84,20 @@ mod tests {
             ("api = { V1: app }; api.V1.put(a)", None),
             ("var $AB = new Map(); $AB.get(a); aCD.get(a)", None),
             ("JSON.parse(a)", None),
+            ("if (!c.env.main) fail(); drizzle(c.env.main)", Some(("main", true))),
+            ("drizzle(env.MY_DB, env.FILES)", None),
+            ("page = `<script>\nAPI.get(a)</script>`", None),
+            ("'LOG' in env && env.LOG.put(a, b)", None),
             ("// env.KV.put(a, b)", None),
         ] {
             let expected =
                 expected.map(|(name, is_database)| UndeclaredStore { name: name.into(), is_database });
-            assert_eq!(UndeclaredStore::find(source, r#"["MY_DB"]"#), expected, "{source}");
+            assert_eq!(
+                UndeclaredStore::find(source, r#"["MY_DB"]"#, TYPES),
+                Vec::from_iter(expected),
+                "{source}"
+            );
         }
+        assert_eq!(UndeclaredStore::find("e.AA.get(a); e.BB.get(a)", "", "").len(), 2);
     }
 }

@@ -17,12 +17,13 @@ use serde_json::{Value, json};
 
 use super::{built::Built, javascript_interpreter, output, packages, process, toolchain::Toolchain};
 use crate::{
-    advice::{self, undeclared_stores::UndeclaredStore},
+    advice::{self, example_variables::WRANGLER_TYPES, undeclared_stores::UndeclaredStore},
     assets::Assets,
     detect::javascript::{JavaScript, read_package},
     manifest::{naru_toml::FILE_NAME, wrangler},
     origin::Origin,
     program::{FileLayer, ImageParts, WorkerdParts},
+    tree::read_lossy,
 };
 
 /// The directories to which the usual tools write, beside hidden ones.
@@ -96,12 +97,13 @@ impl JavaScript {
         advice::bundle::missing_globals(&code.unwrap_or_default())
     }
 
-    pub(super) fn undeclared_store(&self) -> anyhow::Result<Option<UndeclaredStore>> {
+    pub(super) fn undeclared_stores(&self) -> anyhow::Result<Vec<UndeclaredStore>> {
         if self.entry.is_none() {
-            return Ok(None);
+            return Ok(Vec::new());
         }
         let code = if self.workerd_reason.is_some() { bundle::workerd_code } else { bundle::code };
-        Ok(UndeclaredStore::find(&code(&self.dir)?, &serde_json::to_string(&self.config)?))
+        let types = read_lossy(&self.dir.join(WRANGLER_TYPES));
+        Ok(UndeclaredStore::find(&code(&self.dir)?, &serde_json::to_string(&self.config)?, &types))
     }
 
     /// All of its wrangler file that decides about the image. Variables do not.
@@ -116,7 +118,7 @@ impl JavaScript {
     pub(super) fn outputs(&self) -> Vec<PathBuf> {
         let has_build = self.has_own_command || self.wrangler.build.is_some() || self.has_build_script();
         // `wrangler types` writes the last one.
-        let usual = OUTPUT_DIRS.iter().chain(&["worker-configuration.d.ts"]).map(|name| self.dir.join(name));
+        let usual = OUTPUT_DIRS.iter().chain(&[WRANGLER_TYPES]).map(|name| self.dir.join(name));
         let usual: Vec<_> = if self.has_build_script() { usual.collect() } else { Vec::new() };
         self.output_dirs().filter(|_| has_build).chain(usual).collect()
     }

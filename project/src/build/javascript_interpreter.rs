@@ -145,7 +145,7 @@ pub async fn build(dir: &Path) -> anyhow::Result<()> {
 /// Node.js for our own scripts. It would not start without access to the host's settings for OpenSSL, which a confined build lacks.
 pub fn node() -> Command {
     let mut node = Command::new("node");
-    node.env("OPENSSL_CONF", "/dev/null");
+    node.env("OPENSSL_CONF", "/dev/null").env_remove("NODE_EXTRA_CA_CERTS");
     node
 }
 

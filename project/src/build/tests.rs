@@ -1,9 +1,9 @@
-use super::{Builder, assets, built::Built, toolchain};
+use super::{BuildMode, Builder, assets, built::Built, toolchain};
 use crate::{assets::Fallback, plan::Plan, program::Program};
 
 impl Plan {
     async fn build(&self) -> anyhow::Result<Built> {
-        Builder::default().run(self, "amd64").await
+        Builder::default().run(self, "amd64", BuildMode::Full).await
     }
 }
 
@@ -106,7 +106,7 @@ async fn a_spin_build_needs_the_packages_of_npm_unless_it_installs_them() {
             ("web/package.json", r#"{"packageManager": "other"}"#),
         ]);
         let error =
-            found.unwrap().unwrap().run_build("amd64", super::BuildMode::Full).await.unwrap_err().to_string();
+            found.unwrap().unwrap().run_build("amd64", BuildMode::Full).await.unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }
 }

@@ -51,7 +51,7 @@ pub(super) fn check(
     {
         bail!("{}; {}", database.describe(), waiver(LocalDatabase::WAIVER));
     }
-    if let Some(store) = inputs.undeclared_store.as_ref().filter(|store| !waivers.contains(&store.name)) {
+    if let Some(store) = inputs.undeclared_stores.iter().find(|store| !waivers.contains(&store.name)) {
         bail!("{}; {}", store.describe(), waiver(&store.name));
     }
     if let Some((name, host)) = foreign_urls(inputs).find(|(name, _)| !waivers.contains(*name)) {
@@ -59,6 +59,18 @@ pub(super) fn check(
             "the variable {name} leads to {host}, a route of the wrangler file that this application would not serve: set it \
              to the application's own URL in that file, or give --host {host}; {}",
             waiver(name)
+        );
+    }
+    if let Some((host, path)) = script_origin(inputs).filter(|(host, _)| !waivers.contains(*host)) {
+        let has_base = path.is_empty();
+        let base =
+            if has_base { String::new() } else { format!(" with `assets.base = \"/{path}\"` in naru.toml") };
+        ensure!(
+            has_base && has_host(inputs, host),
+            "index.html would load the site's own scripts or styles from {host}/{path}: set the base URL of its build to `/`, \
+             such as Vite's `base`, or give --host {host}{base}; if you copy the files there, list {host} as `allow-missing` in \
+             naru.toml, or deploy with {}",
+            imports::flags(waivers.iter().map(String::as_str).chain([host]))
         );
     }
     let is_settled = |name: &str| variables.contains_key(name) || waivers.contains(name);
@@ -83,18 +95,22 @@ pub(super) fn check(
 /// would lead visitors to another deployment.
 pub(super) fn foreign_urls(inputs: &Inputs) -> impl Iterator<Item = (&str, &str)> {
     let settings: BTreeMap<_, _> = inputs.file.iter().flatten().chain(&inputs.flags).collect();
-    let own = settings.get(&"hosts".to_owned()).and_then(|hosts| hosts.as_array());
-    let is_own = move |host: &str| {
-        own.into_iter()
-            .flatten()
-            .filter_map(|own| own.as_str()?.split('/').next())
-            .any(|own| own.eq_ignore_ascii_case(host))
-    };
     settings.into_iter().filter_map(move |(key, value)| {
         let (name, (_, address)) = (key.strip_prefix("env.")?, value.as_str()?.split_once("://")?);
         let host = inputs.bindings.route_hosts.get(address.split(['/', ':']).next()?)?;
-        (!is_own(host) && !inputs.secrets.contains_key(name)).then_some((name, host.as_str()))
+        (!has_host(inputs, host) && !inputs.secrets.contains_key(name)).then_some((name, host.as_str()))
     })
+}
+
+/// The host and the path of [`Inputs::script_origin`].
+pub(super) fn script_origin(inputs: &Inputs) -> Option<(&str, &str)> {
+    inputs.script_origin.as_ref()?.split_once('/')
+}
+
+fn has_host(inputs: &Inputs, host: &str) -> bool {
+    let own = inputs.flags.get("hosts").or_else(|| inputs.file.as_ref()?.get("hosts"));
+    let own = own.and_then(|hosts| hosts.as_array()).into_iter().flatten();
+    own.filter_map(|own| own.as_str()?.split('/').next()).any(|own| own.eq_ignore_ascii_case(host))
 }
 
 /// The variables and secrets that the application gets. A secret that was set earlier has an empty value here.

@@ -79,7 +79,9 @@ pub struct Inputs {
     pub(super) local_servers: LocalServers,
     pub(super) local_database: Option<LocalDatabase>,
     pub(super) example_variables: Vec<ExampleVariable>,
-    pub(super) undeclared_store: Option<UndeclaredStore>,
+    pub(super) undeclared_stores: Vec<UndeclaredStore>,
+    /// See [`crate::Program::script_origin`].
+    pub(super) script_origin: Option<String>,
     /// The secrets that must each have the URL of a database: those of Hyperdrive bindings.
     pub(super) address_secrets: Vec<String>,
     /// See [`crate::Plan::build_time_variables`].
@@ -142,7 +144,8 @@ impl Inputs {
         }
         self.bindings.missing_globals =
             artifact.missing_globals.iter().map(|name| (*name).to_owned()).collect();
-        self.undeclared_store.clone_from(&artifact.undeclared_store);
+        self.undeclared_stores.clone_from(&artifact.undeclared_stores);
+        self.script_origin.clone_from(&artifact.program.script_origin);
         self.bindings.python_conflict.clone_from(&artifact.python_conflict);
         self.bindings.unsupported_keys.extend(artifact.program.access_keys.clone());
         Ok(())

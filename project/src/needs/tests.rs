@@ -1059,21 +1059,6 @@ fn a_new_server_needs_another_database_than_that_on_localhost() {
 }
 
 #[test]
-fn a_new_worker_needs_a_binding_for_the_store_that_it_writes_to() {
-    let worker = |keys: &str| {
-        let web = service();
-        web.write("wrangler.toml", &format!("main = 'index.js'\n{keys}"));
-        web.write("package.json", "{}");
-        web.write("index.js", "addEventListener('fetch', () => LINKS.put('a', 'b'))");
-        web
-    };
-    worker("").check_refused(None, "", r#""kv_namespaces": [{ "binding": "LINKS" }]"#);
-    worker("").deploy(None, "--allow-missing LINKS").unwrap();
-    worker("build.command = 'true'").deploy(None, "").unwrap();
-    worker("kv_namespaces = [{ binding = 'LINKS' }]").deploy(None, "").unwrap();
-}
-
-#[test]
 fn a_new_worker_does_not_send_its_visitors_to_a_route_that_it_lacks() {
     let worker = || {
         let web = service();

@@ -25,6 +25,8 @@ pub struct AssetFindings {
     pub access_keys: BTreeMap<String, String>,
     /// See [`site_base::find`].
     pub expected_base: Option<String>,
+    /// See [`site_base::find_origin`].
+    pub script_origin: Option<String>,
 }
 
 /// The files of `assets`, without the files and directories `private`. Warns on stderr of omissions that may surprise.
@@ -74,10 +76,17 @@ pub fn list(assets: &Assets, private: &[PathBuf]) -> anyhow::Result<(Listing, As
         None => {}
     }
     let page = files.iter().find(|path| **path == Path::new("index.html"));
-    let expected_base = page.and_then(|page| site_base::find(&read_lossy(&root.join(page)), &files));
+    let page = page.map(|page| read_lossy(&root.join(page))).unwrap_or_default();
+    let (expected_base, script_origin) =
+        (site_base::find(&page, &files), site_base::find_origin(&page, &files));
+    // A path at which the site is served needs no change.
+    let script_origin = script_origin.map(|origin| match origin.split_once('/') {
+        Some((host, path)) if assets.base == Some(format!("/{path}")) => format!("{host}/"),
+        _ => origin,
+    });
     let withheld =
         rules.withheld(|path| rule_files.iter().any(|file| file == path)).with_lists(undeployed.lists);
-    Ok((listing, AssetFindings { withheld, access_keys, expected_base }))
+    Ok((listing, AssetFindings { withheld, access_keys, expected_base, script_origin }))
 }
 
 #[cfg(test)]

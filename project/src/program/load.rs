@@ -90,6 +90,7 @@ impl Program {
             missing: Vec::new(),
             needs_nats: false,
             access_keys: BTreeMap::new(),
+            script_origin: None,
             secret_scopes: SecretScopes::default(),
             published_ports: Vec::new(),
         }
@@ -123,6 +124,7 @@ impl Program {
             missing: vec![Missing::of_file(file.to_string(), &inspection)],
             needs_nats: imports_messaging(&inspection),
             access_keys: BTreeMap::new(),
+            script_origin: None,
             secret_scopes: SecretScopes::default(),
             published_ports: Vec::new(),
         })

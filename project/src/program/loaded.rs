@@ -27,6 +27,8 @@ pub struct Program {
     pub(super) needs_nats: bool,
     /// The keys of other hosts' files that restrict access to its assets, each with its file.
     pub(crate) access_keys: BTreeMap<String, String>,
+    /// The address from which the page of its assets loads their scripts, if that is absolute.
+    pub(crate) script_origin: Option<String>,
     pub(super) secret_scopes: SecretScopes,
     /// For a Linux image that was built: the ports that a manifest publishes.
     pub(crate) published_ports: Vec<u16>,

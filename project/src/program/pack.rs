@@ -61,6 +61,7 @@ impl Program {
         let (layers, findings) =
             file_layers(parts, private, MAX_BYTES - module.as_ref().map_or(0, Vec::len) as u64)?;
         let base = findings.as_ref().and_then(|found| choose_base(parts, found, name));
+        let script_origin = findings.as_ref().and_then(|found| found.script_origin.clone());
         let (withheld, access_keys) = findings.map(|found| (found.withheld, found.access_keys)).unzip();
         let (digest, bytes) = archive(parts, module.as_deref(), &layers, withheld, base.as_deref())?;
         *LAST_LAYERS.lock() = layers;
@@ -75,6 +76,7 @@ impl Program {
             trigger: Some(trigger),
             crons: Vec::new(),
             access_keys: access_keys.unwrap_or_default(),
+            script_origin,
             missing: inspection.iter().map(|module| Missing::of_file("the program".into(), module)).collect(),
         })
     }

@@ -48,9 +48,44 @@ pub fn find(page: &str, files: &[&Path]) -> Option<String> {
     (count > working).then(|| base.to_owned())
 }
 
+/// The address, as in `example.com/shop/`, from which `page` loads the scripts and styles that are among `files`, if it takes
+/// most of them from another origin.
+pub fn find_origin(page: &str, files: &[&Path]) -> Option<String> {
+    let pattern = |pattern: &str| Regex::new(pattern).expect("the pattern is valid");
+    let page = pattern(r"(?s)<!--.*?-->").replace_all(page, "");
+    let files: BTreeSet<&Path> = files.iter().copied().collect();
+    let references = pattern(r#"(?i)\s(?:src|href)=["']?((?:https?:)?//)?([^"'\s>?#]+\.(?:m?js|css))\b"#);
+    let (mut working, mut origins) = (0_usize, BTreeMap::<&str, usize>::new());
+    for captures in references.captures_iter(&page) {
+        let reference = captures.get(2)?.as_str();
+        let mut splits = reference.match_indices('/').map(|(index, _)| reference.split_at(index + 1));
+        if captures.get(1).is_none() {
+            working += 1;
+        } else if let Some((origin, _)) = splits.find(|(_, path)| files.contains(Path::new(path))) {
+            *origins.entry(origin).or_default() += 1;
+        }
+    }
+    let (origin, count) = origins.into_iter().max_by_key(|(_, count)| *count)?;
+    (count > working).then(|| origin.to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_origin_is_the_address_that_the_page_puts_before_its_own_scripts() {
+        let files = ["index.html", "assets/a.js", "assets/a.css", "logo.svg"].map(Path::new);
+        for (page, expected) in [
+            (r#"<script src="https://example.com/shop/assets/a.js"></script>"#, Some("example.com/shop/")),
+            ("<link href=//example.com/assets/a.css?v=1><img src=/logo.svg>", Some("example.com/")),
+            (r#"<script src="https://example.com/assets/a.js"></script><link href="assets/a.css">"#, None),
+            (r#"<script src="https://example.com/a.js"></script>"#, None),
+            (r#"<img src="https://example.com/logo.svg">"#, None),
+        ] {
+            assert_eq!(find_origin(page, &files).as_deref(), expected, "{page}");
+        }
+    }
 
     #[test]
     fn the_base_is_the_path_that_the_page_puts_before_its_own_files() {

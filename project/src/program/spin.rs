@@ -185,6 +185,7 @@ impl Blobs {
             trigger: Some(Trigger::of_application(locked)),
             crons: locked.cron_triggers()?,
             access_keys: BTreeMap::new(),
+            script_origin: None,
             missing: Missing::of_application(locked, &self.inspections),
         })
     }

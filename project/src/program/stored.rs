@@ -31,6 +31,7 @@ pub struct StoredProgram {
     missing: Vec<Missing>,
     needs_nats: bool,
     access_keys: BTreeMap<String, String>,
+    script_origin: Option<String>,
     secret_scopes: SecretScopes,
     published_ports: Vec<u16>,
 }
@@ -70,6 +71,7 @@ impl StoredProgram {
             missing: program.missing,
             needs_nats: program.needs_nats,
             access_keys: program.access_keys,
+            script_origin: program.script_origin,
             secret_scopes: program.secret_scopes,
             published_ports: program.published_ports,
         }
@@ -106,6 +108,7 @@ impl StoredProgram {
             missing: self.missing,
             needs_nats: self.needs_nats,
             access_keys: self.access_keys,
+            script_origin: self.script_origin,
             secret_scopes: self.secret_scopes,
             published_ports: self.published_ports,
         })

@@ -97,8 +97,13 @@ impl Program {
                 workflows: workerd.workflows,
             },
         };
-        let access_keys = findings.map(|findings| findings.access_keys).unwrap_or_default();
-        Ok(Self { access_keys, ..Self::uninspected(name.into(), Content::Workerd(Arc::new(images))) })
+        let (access_keys, script_origin) =
+            findings.map(|findings| (findings.access_keys, findings.script_origin)).unwrap_or_default();
+        Ok(Self {
+            access_keys,
+            script_origin,
+            ..Self::uninspected(name.into(), Content::Workerd(Arc::new(images)))
+        })
     }
 }
 

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     io,
     path::{Path, PathBuf},
-    sync::mpsc,
+    sync::{Arc, mpsc},
     thread,
     time::Duration,
 };
@@ -76,15 +76,16 @@ impl Confinement {
         Ok(self)
     }
 
-    /// Dropping the future stops the work's programs.
+    /// Dropping the future stops the work's programs, and its access to files.
     pub async fn run<T: Send + 'static>(
         &self,
         work: impl AsyncFnOnce() -> anyhow::Result<T> + Send + 'static,
     ) -> anyhow::Result<T> {
         let (confinement, (mut sender, receiver)) = (self.clone(), oneshot::channel());
         let (listeners, listener) = mpsc::channel::<Listener>();
-        let visible = VisiblePaths::new(self.rules().map(|(path, _)| path));
-        thread::spawn(move || listener.recv().map(|listener| listener.serve(&visible)));
+        let visible = Arc::new(VisiblePaths::new(self.rules().map(|(path, _)| path)));
+        let until_dropped = Arc::downgrade(&visible);
+        thread::spawn(move || listener.recv().map(|listener| listener.serve(&until_dropped)));
         thread::spawn(move || {
             // The runtime comes second, so that its threads are confined, too.
             let runtime = confinement

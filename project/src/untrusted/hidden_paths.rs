@@ -14,6 +14,7 @@ use std::{
         unix::ffi::OsStrExt as _,
     },
     path::{Component, Path, PathBuf},
+    sync::Weak,
 };
 
 use libc::{c_long, seccomp_notif, seccomp_notif_resp, sock_filter};
@@ -46,6 +47,8 @@ const CALLS: &[c_long] = &[
 ];
 /// A program finds the libraries beside it through this link.
 const OWN_PROGRAM: &str = "/proc/self/exe";
+/// `SECCOMP_USER_NOTIF_FD_SYNC_WAKE_UP`: the caller and the listener hand their processor to each other.
+const SYNC_WAKE_UP: libc::c_ulong = 1;
 /// The longest path in bytes, and the smallest page.
 const PATH_MAX: usize = libc::PATH_MAX as usize;
 
@@ -77,8 +80,11 @@ impl Listener {
         }
     }
 
-    /// Returns when the last of the intercepted threads and programs has exited.
-    pub fn serve(self, visible: &VisiblePaths) {
+    /// Returns when the last of the intercepted threads and programs has exited. Once `visible` is dropped, all their lookups
+    /// fail, which ends work that has no other way to be cancelled.
+    pub fn serve(self, visible: &Weak<VisiblePaths>) {
+        // SAFETY: the request takes a number. Before Linux 6.6 it fails, and each call only waits longer for this thread.
+        unsafe { libc::ioctl(self.0.as_raw_fd(), libc::SECCOMP_IOCTL_NOTIF_SET_FLAGS, SYNC_WAKE_UP) };
         loop {
             let mut ready = [PollFd::new(&self.0, PollFlags::IN)];
             if rustix::io::retry_on_intr(|| poll(&mut ready, None)).is_err()
@@ -93,10 +99,11 @@ impl Listener {
             {
                 continue;
             }
-            let (error, flags) = match path_of(&call) {
-                Ok(Some(path)) if !visible.contains(&path) => (-libc::ENOENT, 0),
-                Ok(_) => (0, libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32),
-                Err(error) => (-error.raw_os_error().unwrap_or(libc::ENAMETOOLONG), 0),
+            let (error, flags) = match (visible.upgrade(), path_of(&call)) {
+                (None, _) => (-libc::ECANCELED, 0),
+                (Some(visible), Ok(Some(path))) if !visible.contains(&path) => (-libc::ENOENT, 0),
+                (_, Ok(_)) => (0, libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32),
+                (_, Err(error)) => (-error.raw_os_error().unwrap_or(libc::ENAMETOOLONG), 0),
             };
             let mut response = seccomp_notif_resp { id: call.id, val: 0, error, flags };
             // SAFETY: the request reads one value of this type. It fails only if the caller no longer waits.

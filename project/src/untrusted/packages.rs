@@ -1,8 +1,9 @@
 //! Installs the `dependencies` of a stranger's `package.json`, only from the operator's registry, and without scripts.
 
-use std::{fs, path::Path};
+use std::{fs, path::Path, sync::LazyLock};
 
 use anyhow::{Context as _, ensure};
+use regex::Regex;
 use serde_json::{Map, Value};
 use tokio::process::Command;
 use walkdir::WalkDir;
@@ -78,12 +79,51 @@ pub async fn install(dir: &Path, work: &Path) -> anyhow::Result<()> {
 
 /// npm would look a local package up before it refuses it, and so tell whether that path exists.
 fn check_lock(lock: &Value) -> anyhow::Result<()> {
-    let lists = [&lock["packages"], &lock["dependencies"]];
-    for (name, package) in lists.into_iter().filter_map(Value::as_object).flatten() {
-        let is_file = |key: &str| package[key].as_str().is_some_and(|origin| origin.starts_with("file:"));
-        let is_local = package.get("link").is_some() || is_file("resolved") || is_file("version");
-        ensure!(!is_local, "{LOCK} makes {name} a link: use a package of the registry");
+    // A URL, a version or an alias. npm may take other texts for paths.
+    static OF_REGISTRY: LazyLock<Regex> = LazyLock::new(|| {
+        Regex::new(r"^(https?://.*|(npm:(@[\w.-]+/)?[\w.-]+@)?\d+\.\d+\.\d+[\w.+-]*)$")
+            .expect("the pattern is valid")
+    });
+    let lists = [&lock["packages"], &lock["dependencies"]].into_iter().filter_map(Value::as_object);
+    // The entry without a name is the project.
+    for (name, package) in lists.flatten().filter(|(name, package)| !name.is_empty() && package.is_object()) {
+        let mut origins = ["resolved", "version"].into_iter().filter_map(|key| package[key].as_str());
+        let is_local = package.get("link").is_some()
+            || name.starts_with('/')
+            || name.split('/').any(|part| part == "..")
+            || origins.any(|origin| !OF_REGISTRY.is_match(origin));
+        ensure!(
+            !is_local,
+            "{LOCK} takes {name} from elsewhere than a registry: use a package of the registry"
+        );
         check_lock(package)?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_lock_file_may_name_no_path() {
+        for (package, is_accepted) in [
+            (
+                json!({ "version": "1.2.3-rc.1", "resolved": "https://example.com/a.tgz", "dependencies": { "b": "^1" } }),
+                true,
+            ),
+            (json!({ "version": "npm:@b/c@1.2.3" }), true),
+            (json!({ "version": "/etc" }), false),
+            (json!({ "version": "1.2.3", "resolved": "file:/etc" }), false),
+            (json!({ "link": true }), false),
+            (json!({ "dependencies": { "b": { "version": "../b" } } }), false),
+        ] {
+            for key in ["packages", "dependencies"] {
+                let lock = json!({ key: { "": { "version": "1" }, "a": package } });
+                assert_eq!(check_lock(&lock).is_ok(), is_accepted, "{lock}");
+            }
+        }
+    }
 }

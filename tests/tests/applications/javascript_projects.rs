@@ -145,6 +145,7 @@ fn a_store_that_only_the_built_code_uses_must_be_declared() {
     project.write("wrangler.toml", "main = 'dist/index.js'\n# kv_namespaces = [{ binding = 'KV' }]");
     let refusal = project.naru(&["deploy"]).refused();
     assert!(refusal.contains("the store KV, which no wrangler file declares"), "{refusal}");
+    project.naru(&["deploy", "--dry-run", "--allow-missing=KV"]).ok();
     project.naru(&["build", "-o", "links.naru"]).ok();
     assert!(project.naru(&["deploy", "links.naru"]).refused().contains("the store KV"));
     project.edit("wrangler.toml", "# ", "");

@@ -100,6 +100,22 @@ fn a_deployment_begins_with_what_it_has_found_and_is_the_same_with_a_saved_plan(
 }
 
 #[test]
+fn a_site_must_load_its_own_scripts_from_a_host_that_it_has() {
+    let shop = Fixture::new(&[
+        ("index.html", "<script src='https://example.com/shop/a.js'></script>"),
+        ("a.js", ""),
+    ]);
+    for flags in ["", " --host example.com"] {
+        let refusal = shop.naru(&format!("deploy --dry-run{flags}")).refused();
+        assert!(refusal.contains("own scripts or styles from example.com/shop/"), "{refusal}");
+    }
+    shop.naru("deploy --dry-run --allow-missing example.com").ok();
+    shop.write("naru.toml", "assets.base = '/shop/'");
+    shop.naru("deploy --dry-run").refused();
+    shop.naru("deploy --dry-run --host example.com").ok();
+}
+
+#[test]
 fn bad_input_is_refused_before_a_build() {
     let python = ("app.py", "app = Flask(__name__)");
     for (file, expected) in [

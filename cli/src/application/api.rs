@@ -51,6 +51,11 @@ pub trait Kind: Object + k8s_openapi::Resource<Scope = NamespaceResourceScope> +
 
 impl<K: Object + k8s_openapi::Resource<Scope = NamespaceResourceScope> + Debug> Kind for K {}
 
+/// Another client has changed the application while this command ran.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Overtaken(pub String);
+
 /// The API, limited to the objects of one application.
 pub struct ApplicationApi {
     pub client: Client,
@@ -188,11 +193,11 @@ impl ApplicationApi {
             }
             let current = self.stored().await?.with_context(|| format!("{name} was deleted meanwhile"))?;
             next = rebased(&wanted, current).with_context(|| {
-                format!(
+                Overtaken(format!(
                     "somebody else has changed {name} meanwhile, so this command has not: see `naru history {}`, and \
                      repeat it if you still want to",
                     self.application.arguments()
-                )
+                ))
             })?;
         }
         bail!("cannot write the application {name}, because others keep changing it")

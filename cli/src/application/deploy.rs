@@ -221,6 +221,11 @@ impl Prepared {
         members: &BTreeSet<&str>,
     ) -> anyhow::Result<()> {
         let Self { destination: Some((cluster, api)), before, writes, .. } = self else { return Ok(()) };
+        if let Some(tenant) =
+            crate::tenant::suspended(&api.client, Some(&api.application.namespace)).await.first()
+        {
+            bail!("cannot deploy {}: {}", api.application.name, crate::tenant::suspension_notice(tenant));
+        }
         writes.check_admission(api).await?;
         super::logins::check(api, before.as_ref(), &writes.application, members).await?;
         if writes.application.spec.storage.as_ref().is_some_and(|storage| storage.backup.is_some()) {

@@ -25,7 +25,7 @@ use super::{
     retry::{BACKOFF, is_transient},
     withdrawal,
 };
-use crate::{gateway, output, signals};
+use crate::{gateway, output, signals, tenant};
 
 /// The default of `spec.progressDeadlineSeconds`.
 const PROGRESS_DEADLINE_SECONDS: i32 = 180;
@@ -172,11 +172,11 @@ pub async fn settled(
                         reporter.show_warnings().await;
                         return Ok(live);
                     }
-                    Progress::Replaced => bail!(
+                    Progress::Replaced => bail!(api::Overtaken(format!(
                         "somebody else has deployed another version of {name} meanwhile, which replaces this one: see \
                          `naru history {}`",
                         api.application.arguments()
-                    ),
+                    ))),
                     Progress::Deleted => bail!("{name} was deleted meanwhile"),
                 }
             }
@@ -187,6 +187,13 @@ pub async fn settled(
             bail!("{name} is not {wanted} after {timeout:?}: {reason}; {}", carries_on(api));
         }
         if reported_at.elapsed() > REPORT_INTERVAL {
+            let is_first_report = reported_at == started && !goal.written.spec.stopped;
+            if is_first_report
+                && let Some(suspended) =
+                    tenant::suspended(&api.client, Some(&api.application.namespace)).await.first()
+            {
+                bail!("the change of {name} is stored, but {}", tenant::suspension_notice(suspended));
+            }
             if let Some(reason) = reason {
                 reporter.show(format!("waiting for {name}: {reason}"));
             }

@@ -259,7 +259,8 @@ impl Session {
         }
         self.resolve_queues(&mut needs.spec).await?;
         let named = named_ports(source, &needs);
-        let workerd = artifact.local_workerd.clone().map(Workerd::new).transpose()?;
+        let workerd =
+            artifact.local_workerd.clone().map(|files| Workerd::new(files, self.label())).transpose()?;
         needs.secrets.extend(workerd.iter().flat_map(|workerd| workerd.settings(&self.settings.members)));
         let parts = self.create_parts(program, &needs, launch).await?;
         let has_queues = self.apply_queues(&needs.spec).await?;

@@ -42,6 +42,8 @@ pub struct Workerd {
     pub http: SocketAddr,
     /// The address for the sidecar's deliveries.
     pub control: SocketAddr,
+    /// Begins each line of its log.
+    label: String,
     /// Other programs reach the session's pod, too, and must not get its secrets or its data.
     token: String,
     stop: CancellationToken,
@@ -56,12 +58,13 @@ struct Sidecar {
 }
 
 impl Workerd {
-    pub fn new(files: Arc<LocalWorkerd>) -> anyhow::Result<Self> {
+    pub fn new(files: Arc<LocalWorkerd>, label: String) -> anyhow::Result<Self> {
         let bind = || TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("cannot find a port for workerd");
         let (http, control) = (bind()?, bind()?);
         let token = format!("{:032x}", rand::random::<u128>());
         Ok(Self {
             files,
+            label,
             http: http.local_addr()?,
             control: control.local_addr()?,
             token,
@@ -113,14 +116,17 @@ impl Workerd {
             .context("cannot start workerd, which needs glibc")?;
         let (stop, has_responded) = (self.stop.clone(), CancellationToken::new());
         let (is_serving, cluster) = (has_responded.clone(), self.files.has_objects.then_some(sidecar));
+        let label = self.label.clone();
         let task = AbortOnDropHandle::new(tokio::spawn(async move {
             let _forwarder = forwarder;
-            let status = supervise(child, &stop, cluster.as_ref()).await?;
+            let status = supervise(child, &label, &stop, cluster.as_ref()).await?;
             // A terminal sends Ctrl-C to workerd, too.
             let is_wanted =
                 stop.is_cancelled() || status.success() || status.signal() == Some(Signal::INT.as_raw());
             if is_serving.is_cancelled() && !is_wanted {
-                eprintln!("naru: workerd has exited ({status})");
+                eprintln!(
+                    "naru: {label}workerd has exited ({status}); `naru dev` starts it again when you save a file"
+                );
             }
             Some(status)
         }));
@@ -183,10 +189,11 @@ impl Sidecar {
 /// With Durable Objects, it has a `cluster`, and would wait five seconds for load balancers after it has left that.
 async fn supervise(
     mut child: Child,
+    label: &str,
     stop: &CancellationToken,
     cluster: Option<&Sidecar>,
 ) -> Option<ExitStatus> {
-    let (stdout, stderr) = (print_lines(child.stdout.take()), print_lines(child.stderr.take()));
+    let (stdout, stderr) = (print_lines(child.stdout.take(), label), print_lines(child.stderr.take(), label));
     let pid = child.id().and_then(|pid| i32::try_from(pid).ok());
     let terminate = async {
         let members = async || cluster?.members().await;
@@ -210,7 +217,7 @@ async fn supervise(
     tokio::join!(exit, stdout, stderr).0
 }
 
-async fn print_lines(stream: Option<impl AsyncRead + Unpin>) {
+async fn print_lines(stream: Option<impl AsyncRead + Unpin>, label: &str) {
     let Some(stream) = stream else { return };
     let (mut lines, mut has_thrown) = (BufReader::new(stream).split(b'\n'), false);
     while let Ok(Some(line)) = lines.next_segment().await {
@@ -223,7 +230,7 @@ async fn print_lines(stream: Option<impl AsyncRead + Unpin>) {
             && (line.contains(" export") || line.contains(" entrypoint"));
         // That address is not the session's.
         if !line.starts_with("Listening on ") && !is_consequence {
-            let _ = output::say(output::printable(&line, &['\t']));
+            let _ = output::say(format_args!("{label}{}", output::printable(&line, &['\t'])));
         }
     }
 }

@@ -85,6 +85,9 @@ async fn members_are_deployed_and_go_back_as_one() {
         project.naru(&["rollback", "--commit", &second]).ok();
         assert_eq!(site.get("/").await, "web 1, orders 2 for web");
     }
+    project.naru(&["stop", "web"]).ok();
+    let refusal = project.naru(&["deploy"]).refused();
+    assert!(refusal.contains("nothing was deployed, because web is stopped"), "{refusal}");
 }
 
 #[tokio::test]

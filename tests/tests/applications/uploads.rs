@@ -82,6 +82,12 @@ async fn one_call_deploys_each_format_with_the_rights_of_its_sender() {
     // A module keeps the settings of the build.
     put(&api, PATH, JAVASCRIPT, "export default { fetch: () => new Response('bundle') }").await.expect(200);
     assert_eq!(Site::at(&site.url.as_str().replace("site.", "www.")).get("/").await, "bundle");
+
+    cluster.naru(&["tenant", "suspend", "ann"]).ok();
+    let refusal = put(&administrator, PATH, WASM, hello).await.refused(422, "Invalid");
+    assert!(refusal.contains("cannot deploy site: the tenant ann is suspended"), "{refusal}");
+    let refusal = cluster.naru(&["secret", "set", "A=1", "--app=site", "-n=ann"]).refused();
+    assert!(refusal.contains("is stored, but the tenant ann is suspended"), "{refusal}");
 }
 
 #[tokio::test]

@@ -3,11 +3,15 @@
 use http::StatusCode;
 use naru_project::UnfitHost;
 
-use crate::application::retry::{is_transient, status_code};
+use crate::application::{
+    api::Overtaken,
+    retry::{is_transient, status_code},
+};
 
 pub fn of(error: &anyhow::Error) -> StatusCode {
     match status_code(error) {
         _ if error.is::<UnfitHost>() => StatusCode::INTERNAL_SERVER_ERROR,
+        _ if error.is::<Overtaken>() => StatusCode::CONFLICT,
         _ if is_transient(error) => StatusCode::SERVICE_UNAVAILABLE,
         Some(401 | 403) => StatusCode::FORBIDDEN,
         Some(409) => StatusCode::CONFLICT,
@@ -30,6 +34,7 @@ mod tests {
             (refusal(504), 503),
             (refusal(403), 403),
             (refusal(409), 409),
+            (anyhow!(Overtaken(String::new())), 409),
             (refusal(422), 422),
             (anyhow!("its handler throws"), 422),
         ] {

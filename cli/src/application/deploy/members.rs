@@ -59,6 +59,14 @@ pub async fn deploy(
     if args.dry_run {
         return writes::print(all.iter().map(|prepared| &prepared.writes), args.output);
     }
+    if let Some(stopped) =
+        all.iter().map(|prepared| &prepared.writes.application).find(|found| found.spec.stopped)
+    {
+        let name = stopped.name();
+        bail!(
+            "nothing was deployed, because {name} is stopped: run `naru start {name}`, or deploy the others' directories"
+        );
+    }
     // Login services and private members come first, since the others call them.
     let logins = all.iter().flat_map(|prepared| &prepared.writes.application.spec.logins);
     let login_services: BTreeSet<_> = logins.filter_map(|login| login.service.clone()).collect();

@@ -5,12 +5,13 @@ import config from "../config.json";
 import { createService } from "../fetcher.js";
 import { createHandler } from "../handler.js";
 import {
-  AUTHORIZATION_HEADER,
   BINDING_HEADER,
   FAILED_HEADER,
   FIRST_REQUEST_AGENT,
   R2_ERROR_HEADER,
   REASON_HEADER,
+  RELAYED_HEADERS,
+  RELAYED_PREFIX,
   RELAY_PATH,
   URL_HEADER,
   toAscii,
@@ -70,8 +71,8 @@ export const members = {
    */
   fetch(original) {
     const request = new Request(`http://sidecar${RELAY_PATH}`, original);
-    const authorization = original.headers.get("authorization");
-    if (authorization !== null) request.headers.set(AUTHORIZATION_HEADER, authorization);
+    for (const [name, value] of original.headers)
+      if (RELAYED_HEADERS.includes(name)) request.headers.set(RELAYED_PREFIX + name, value);
     request.headers.set(URL_HEADER, original.url);
     return env.SIDECAR.fetch(request, { redirect: "manual" });
   },

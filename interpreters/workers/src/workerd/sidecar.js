@@ -12,11 +12,12 @@ import { serveKv } from "./kv-protocol.js";
 import { serveQueue } from "./queue-protocol.js";
 import { serveR2 } from "./r2-protocol.js";
 import {
-  AUTHORIZATION_HEADER,
   BINDING_HEADER,
   FAILED_HEADER,
   FIRST_REQUEST_AGENT,
   REASON_HEADER,
+  RELAYED_HEADERS,
+  RELAYED_PREFIX,
   RELAY_PATH,
   URL_HEADER,
   messageOf,
@@ -144,9 +145,13 @@ async function relayFromMember(original) {
  */
 function relayToMember(original) {
   const request = new Request(original.headers.get(URL_HEADER) ?? "", original);
-  const authorization = original.headers.get(AUTHORIZATION_HEADER);
-  for (const name of ["authorization", "host", AUTHORIZATION_HEADER, URL_HEADER]) request.headers.delete(name);
-  if (authorization !== null) request.headers.set("authorization", authorization);
+  for (const name of ["host", URL_HEADER]) request.headers.delete(name);
+  for (const name of RELAYED_HEADERS) {
+    const value = original.headers.get(RELAYED_PREFIX + name);
+    request.headers.delete(RELAYED_PREFIX + name);
+    if (value === null) request.headers.delete(name);
+    else request.headers.set(name, value);
+  }
   return host().fetchInternal(request, { redirect: "manual" });
 }
 

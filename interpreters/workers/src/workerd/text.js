@@ -6,8 +6,9 @@ export const BINDING_HEADER = "naru-binding";
 export const URL_HEADER = "naru-url";
 /** The header with the reason for an error, which becomes the text of the status. */
 export const REASON_HEADER = "naru-reason";
-/** The caller's `Authorization` in a request for another member. That header itself has the sidecar's token. */
-export const AUTHORIZATION_HEADER = "naru-authorization";
+/** The sidecar's token replaces the first, and its interpreter removes the second. So a call of another member renames them. */
+export const RELAYED_HEADERS = ["authorization", "naru-service-binding"];
+export const RELAYED_PREFIX = "naru-relayed-";
 /** The path of a request that the sidecar passes from workerd to another member, or back. */
 export const RELAY_PATH = "/relay";
 export const R2_ERROR_HEADER = "cf-r2-error";

@@ -2,7 +2,7 @@
 
 mod private_files; // Stops a rollback that would publish them.
 
-use std::path::Path;
+use std::{collections::BTreeSet, path::Path};
 
 use anyhow::{Context as _, ensure};
 use naru_application::{
@@ -12,7 +12,7 @@ use naru_application::{
     rollback::{record_return, replaced_canary, target},
 };
 
-use super::{api::ApplicationApi, progress::Goal, rollout, unkept_files};
+use super::{api::ApplicationApi, logins, progress::Goal, rollout, unkept_files, withdrawal};
 use crate::{
     args::{RollbackArgs, TargetArgs},
     output,
@@ -96,7 +96,9 @@ async fn prepare(args: &RollbackArgs, flags: &TargetArgs) -> anyhow::Result<Roll
         notes.push(format!("{name} gets the login for {path} back, which version {} had", record.number));
     }
     if wanted.spec.logins != current.spec.logins {
-        super::withdrawal::record(&current.spec, &mut wanted);
+        let checked = logins::check(&api, Some(&current), &wanted, &BTreeSet::new()).await;
+        checked.with_context(|| format!("cannot roll {name} back"))?;
+        withdrawal::record(&current.spec, &mut wanted);
     }
     record_return(&mut wanted, record);
     let is_serving = current.status.as_ref().is_some_and(|status| status.version == Some(record.number));

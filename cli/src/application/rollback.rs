@@ -9,8 +9,10 @@ use naru_application::{
     Application, Exposure, ProgramKind,
     claim::patched_stores,
     commits,
+    names::FILE_KEYS,
     rollback::{record_return, replaced_canary, target},
 };
+use serde_json::json;
 
 use super::{api::ApplicationApi, logins, progress::Goal, rollout, unkept_files, withdrawal};
 use crate::{
@@ -99,6 +101,10 @@ async fn prepare(args: &RollbackArgs, flags: &TargetArgs) -> anyhow::Result<Roll
         let checked = logins::check(&api, Some(&current), &wanted, &BTreeSet::new()).await;
         checked.with_context(|| format!("cannot roll {name} back"))?;
         withdrawal::record(&current.spec, &mut wanted);
+        // The next deployment of a naru.toml without logins must remove them again.
+        let mut keys = current.recorded(FILE_KEYS);
+        keys.extend(current.spec.logins.is_empty().then(|| "logins".to_owned()));
+        wanted.metadata.annotations.get_or_insert_default().insert(FILE_KEYS.into(), json!(keys).to_string());
     }
     record_return(&mut wanted, record);
     let is_serving = current.status.as_ref().is_some_and(|status| status.version == Some(record.number));

@@ -2,9 +2,12 @@
 
 use std::{collections::HashSet, sync::LazyLock};
 
-use regex::Regex;
+use regex::{Captures, Regex};
 
 use super::bundle_code::without_texts;
+
+/// The bytes after a variable's declaration in which its first use is searched.
+const ALIAS_REACH: usize = 2000;
 
 /// A name in a Worker's bundle that must be a binding.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -19,7 +22,7 @@ impl UndeclaredStore {
     pub fn find(bundle: &str, declarations: &str, types: &str) -> Vec<Self> {
         static NAME: LazyLock<Regex> = LazyLock::new(|| {
             let name = r"(?-u:\b)(?<name>[A-Z][A-Z0-9_]+)(?-u:\b)";
-            let member = r"(?<member>\.(?:(?<call>put|get|getWithMetadata|list|prepare)\()?)";
+            let member = r"(?<member>\.(?:(?<call>put|get|getWithMetadata|list|delete|prepare|exec)\()?)";
             Regex::new(&format!("{name}{member}?")).expect("the pattern is valid")
         });
         static TYPED: LazyLock<Regex> = LazyLock::new(|| {
@@ -28,12 +31,12 @@ impl UndeclaredStore {
         static READ: LazyLock<Regex> =
             LazyLock::new(|| Regex::new(r"(?-u)env\d*\.(\w+)").expect("the pattern is valid"));
         let (code, mut called, mut others) =
-            (without_texts(bundle) + "\n" + declarations, Vec::new(), HashSet::new());
+            (without_aliases(&without_texts(bundle)) + "\n" + declarations, Vec::new(), HashSet::new());
         for found in NAME.captures_iter(&code) {
             let name = found.name("name").expect("each match has it");
             // In `$AB`, it is the end of another name.
             if let Some(call) = found.name("call").filter(|_| !code[..name.start()].ends_with('$')) {
-                called.push((name.as_str(), call.as_str() == "prepare"));
+                called.push((name.as_str(), matches!(call.as_str(), "prepare" | "exec")));
             } else if found.name("member").is_none() {
                 others.insert(name.as_str());
             }
@@ -60,6 +63,30 @@ impl UndeclaredStore {
     }
 }
 
+/// Drops `const { DB } = env`, and replaces `const db = env.DB` by the first use of `db`, with `DB` in its place.
+fn without_aliases(code: &str) -> String {
+    static DECLARATION: LazyLock<Regex> = LazyLock::new(|| {
+        let value = r"(?:\w+\.)*env\d*";
+        let pattern =
+            format!(r"(?-u)(?:const|let|var) (?:\{{ [\w, ]+ \}} = {value}|(\w+) = {value}\.(\w+));");
+        Regex::new(&pattern).expect("the pattern is valid")
+    });
+    let is_in_word = |character: char| character.is_alphanumeric() || character == '_';
+    let replace = |found: &Captures<'_>| {
+        let Some((alias, name)) = found.get(1).zip(found.get(2)) else { return String::new() };
+        let rest = &code[name.end()..];
+        let rest = &rest[..rest.floor_char_boundary(ALIAS_REACH)];
+        let mut uses = rest
+            .match_indices(alias.as_str())
+            .map(|(start, _)| (&rest[..start], &rest[start + alias.len()..]));
+        let first =
+            uses.find(|(before, after)| !before.ends_with(is_in_word) && !after.starts_with(is_in_word));
+        let call = first.and_then(|(_, after)| after.split_inclusive(['(', ';', ' ']).next());
+        format!("env.{}{};", name.as_str(), call.unwrap_or_default())
+    };
+    DECLARATION.replace_all(code, replace).into_owned()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -84,6 +111,11 @@ mod tests {
             ("api = { V1: app }; api.V1.put(a)", None),
             ("var $AB = new Map(); $AB.get(a); aCD.get(a)", None),
             ("JSON.parse(a)", None),
+            ("const { LINKS, KEY } = c.env; LINKS.get(KEY)", Some(("LINKS", false))),
+            ("const { LINKS } = env; if (LINKS) LINKS.get(a)", None),
+            ("const db = env.DB; await db.exec(sql)", Some(("DB", true))),
+            ("const db = env.DB; if (!db) return; db.prepare(sql)", None),
+            ("const url = env.URL_A; fetch(url)", None),
             ("if (!c.env.main) fail(); drizzle(c.env.main)", Some(("main", true))),
             ("drizzle(env.MY_DB, env.FILES)", None),
             ("page = `<script>\nAPI.get(a)</script>`", None),

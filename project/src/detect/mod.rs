@@ -23,14 +23,15 @@ pub mod wash; // wasmCloud.
 use std::path::{Path, PathBuf};
 
 pub use chosen::{check_keys, check_paths_exist};
+use javascript::missing_file::MissingWranglerFile;
 pub use recipe::Recipe;
 
 use crate::{
     manifest::{
-        naru_toml::{FILE_NAME, ProjectFile},
+        naru_toml::{FILE_NAME, Kind, ProjectFile},
         wrangler::Wrangler,
     },
-    origin::Decided,
+    origin::{Decided, Origin},
     tree::{ReadError, Tree},
 };
 
@@ -112,6 +113,14 @@ pub fn detect(tree: &Tree, file: Option<&ProjectFile>) -> anyhow::Result<Option<
     };
     if may_be_worker && file.is_none_or(|file| file.entry.is_none() && file.start.is_none()) {
         javascript::missing_file::check(tree)?;
+    }
+    // A Worker's repository may have a client in Go, whose calls look like a server's.
+    if let Ok(Some(Choice { recipe, .. })) = &outcome
+        && recipe.value.kind() == Kind::Go
+        && matches!(recipe.origin, Origin::Guess(_))
+        && let Err(example @ MissingWranglerFile::Example { .. }) = javascript::missing_file::check(tree)
+    {
+        return Err(example.into());
     }
     outcome.map_err(|error| {
         if names_its_place(&error) {

@@ -446,6 +446,9 @@ fn a_worker_without_its_wrangler_file_is_refused_unless_it_has_a_kind_or_an_entr
             shop.plan(None);
         }
     }
+    let client =
+        Fixture::new(&[GO[0], ("cmd/main.go", "package main\nclient.Run()"), ("wrangler.example.toml", "")]);
+    assert!(client.error().contains("`cp wrangler.example.toml"), "{}", client.error());
     Fixture::new(&[EXPRESS, ("wrangler.example.toml", "")]).plan(None);
     Fixture::new(&[HANDLER, ("package.json", r#"{"scripts": {"deploy": "wrangler deploy src/index.js"}}"#)])
         .plan(None);

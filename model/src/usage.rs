@@ -1,4 +1,4 @@
-//! What tenants have used, by the hour: the batches in which nodes hand over their counts, and the report of the API.
+//! Tenants' usage by the hour: the batches in which nodes hand over their counts, and the report of the API.
 //!
 //! docs/reference/usage.md describes the report. Programs rely on its fields.
 

@@ -28,7 +28,7 @@ const LEVEL: u32 = 2;
 /// Ends the strong ETag of a compressed body. A weak one would fail each `If-Match`.
 const TAG_END: &str = "-naru-gzip\"";
 
-/// What a request allows.
+/// The encodings that a request accepts, and that its client has cached.
 #[derive(Clone, Copy)]
 pub struct Negotiation {
     accepts_gzip: bool,
@@ -38,7 +38,7 @@ pub struct Negotiation {
 
 struct Compressed {
     plain: Body,
-    /// What the encoder has not got yet of the last frame.
+    /// The bytes of the last frame that the encoder has not got yet.
     rest: Bytes,
     /// `None` after the end.
     encoder: Option<(GzEncoder<Vec<u8>>, Permit)>,

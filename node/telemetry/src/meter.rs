@@ -30,7 +30,7 @@ pub struct Meter {
     outbox: Mutex<Outbox>,
 }
 
-/// What one tenant has used since the last sweep.
+/// One tenant's usage since the last sweep.
 #[derive(Debug, Default)]
 pub struct TenantMeter {
     requests: AtomicU64,

@@ -36,7 +36,7 @@ pub struct Builder {
     has_fetched: OnceCell<()>,
 }
 
-/// What may run on this host.
+/// The steps of a build that may run on this host.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum BuildMode {
     Full,

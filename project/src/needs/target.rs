@@ -22,7 +22,7 @@ pub struct Existing {
     pub application: Option<Application>,
     /// It may be left over from a deleted application.
     pub claim: Option<PersistentVolumeClaim>,
-    /// What a deleted application of this name has recorded about its data.
+    /// The record that a deleted application of this name has left about its data.
     pub data_record: Option<ConfigMap>,
     pub secret_names: BTreeSet<String>,
     /// The keys of the Secrets in `spec.secrets`, each with the name of its Secret.

@@ -54,7 +54,7 @@ async fn send(request: RequestBuilder) -> Response {
     request.send().await.unwrap()
 }
 
-/// What the application has got.
+/// The request as the application has received it.
 async fn seen(request: RequestBuilder) -> Value {
     send(request).await.error_for_status().unwrap().json().await.unwrap()
 }

@@ -30,7 +30,7 @@ pub enum Login {
     Service(Box<LoginService>),
 }
 
-/// What the logins have found out about a visitor.
+/// A visitor's identity, as the logins have established it.
 #[derive(Default)]
 pub struct Identity {
     /// For the backend.

@@ -94,7 +94,7 @@ fn object_name(settings: &ContainerSettings, name: &str) -> Result<String, Error
     Ok(settings.queue_owner.as_ref().map_or_else(|| name.to_owned(), |owner| format!("{owner}.{name}")))
 }
 
-/// What to do if the Queue behind `name` does not exist.
+/// The advice for a `name` whose Queue does not exist.
 fn remedy(settings: &ContainerSettings, name: &str) -> String {
     if settings.send_to.contains_key(name) {
         "deploy the application that handles it, and then this one again".into()

@@ -23,8 +23,7 @@ const SQLITE_HEADER: [u8; 16] = *b"SQLite format 3\0";
 const UNUSED_WORDS: [&str; 9] =
     ["conftest", "docs", "e2e", "examples", "public", "spec", "test", "tests", "vendor"];
 /// Texts by which code or a wrangler file uses a store of Naru's.
-const STORES: [&str; 9] = [
-    "queue.naru.internal",
+const STORES: [&str; 8] = [
     "spin_sdk",
     "spin-go-sdk",
     "@spinframework/spin-",
@@ -70,11 +69,24 @@ pub struct Code(Vec<(String, String)>);
 impl Code {
     /// The code among the files that are deployed. This queries Git.
     pub fn read(dir: &Path) -> anyhow::Result<Self> {
-        Ok(Self::of_files(dir, selection::select(dir, false)?.entries.into_iter().map(DirEntry::into_path)))
+        Ok(Self::of_files(
+            dir,
+            selection::select(dir, false)?.entries.into_iter().map(DirEntry::into_path),
+            false,
+        ))
     }
 
     /// As [`Code::read`], without running Git: only the project's own ignore files count.
     pub fn of_tree(tree: &Tree) -> anyhow::Result<Self> {
+        Self::search(tree, false)
+    }
+
+    /// The text of [`Code::of_tree`], and of TypeScript's declaration files.
+    pub fn with_types(tree: &Tree) -> anyhow::Result<String> {
+        Ok(Self::search(tree, true)?.files().flat_map(|(_, text)| [text, "\n"]).collect())
+    }
+
+    fn search(tree: &Tree, wants_types: bool) -> anyhow::Result<Self> {
         let (dir, config) = (tree.dir(), GitConfig::default());
         let own = Gitignore::read_file(dir, IGNORE_FILE)?;
         let mut gitignores = vec![Gitignore::read(dir, &config)?];
@@ -89,17 +101,17 @@ impl Code {
             }
             !is_ignored
         };
-        Ok(Self::of_files(dir, tree.files(is_wanted)))
+        Ok(Self::of_files(dir, tree.files(is_wanted), wants_types))
     }
 
-    fn of_files(dir: &Path, paths: impl Iterator<Item = PathBuf>) -> Self {
+    fn of_files(dir: &Path, paths: impl Iterator<Item = PathBuf>, wants_types: bool) -> Self {
         let read = |path: PathBuf| {
             let path = path.as_path();
             let name = path.strip_prefix(dir).ok()?.to_str()?;
             let is_code = has_extension(path, &SCRIPT_EXTENSIONS)
                 || has_extension(path, &["astro", "go", "prisma", "py"])
                 || name.starts_with("wrangler.");
-            let is_unused = name.ends_with(".d.ts")
+            let is_unused = (name.ends_with(".d.ts") && !wants_types)
                 || name.split(['/', '.', '_']).any(|word| UNUSED_WORDS.contains(&word));
             if !is_code
                 || is_unused

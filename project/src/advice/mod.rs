@@ -9,6 +9,7 @@ pub mod code; // The ports and stores in a server's source code.
 pub mod data_files; // Files of data that a server rewrites.
 pub mod database_paths; // The file that Python's `sqlite3` opens.
 pub mod django;
+mod env_reads; // The names that a bundle reads from `env`.
 pub mod example_variables; // The variables of `.env.example` that have no default.
 pub mod framework_config; // `next.config.js` and its like.
 pub mod host_config; // `vercel.json` and its like.
@@ -22,7 +23,7 @@ pub mod server_code; // The code that a static site would drop or publish.
 pub mod shipped_databases;
 pub mod sql;
 pub mod table_setup; // Tables that only a script creates.
-pub mod undeclared_stores; // Bindings that no wrangler file has.
+pub mod undeclared_names; // Stores and secrets that no file declares.
 
 use serde::Serialize;
 

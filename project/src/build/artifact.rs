@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::python;
 use crate::{
-    advice::undeclared_stores::UndeclaredStore,
+    advice::undeclared_names::UndeclaredName,
     detect::{
         Recipe,
         server::{Language, Server},
@@ -26,7 +26,7 @@ pub struct Artifact {
     pub revised_plan: Option<Plan>,
     /// The globals that its bundle uses, and that Naru does not provide.
     pub(crate) missing_globals: Vec<&'static str>,
-    pub(crate) undeclared_stores: Vec<UndeclaredStore>,
+    pub(crate) undeclared_names: Vec<UndeclaredName>,
     /// An error message, if the project excludes the Python that would run it.
     pub(crate) python_conflict: Option<String>,
 }
@@ -39,7 +39,7 @@ impl Artifact {
             local_workerd: None,
             revised_plan: None,
             missing_globals: Vec::new(),
-            undeclared_stores: Vec::new(),
+            undeclared_names: Vec::new(),
             python_conflict: None,
         }
     }
@@ -66,7 +66,7 @@ impl Artifact {
                 let generated = javascript.as_built()?;
                 let built = generated.as_ref().unwrap_or(javascript);
                 artifact.missing_globals = built.missing_globals();
-                artifact.undeclared_stores = built.undeclared_stores()?;
+                artifact.undeclared_names = built.undeclared_names()?;
                 let recipe = generated.map(|generated| Recipe::JavaScript(Box::new(generated)));
                 artifact.revised_plan = recipe.map(|recipe| plan.with_recipe(recipe)).transpose()?;
             }

@@ -17,13 +17,13 @@ use serde_json::{Value, json};
 
 use super::{built::Built, javascript_interpreter, output, packages, process, toolchain::Toolchain};
 use crate::{
-    advice::{self, example_variables::WRANGLER_TYPES, undeclared_stores::UndeclaredStore},
+    advice::{self, code::Code, example_variables::WRANGLER_TYPES, undeclared_names::UndeclaredName},
     assets::Assets,
     detect::javascript::{JavaScript, read_package},
     manifest::{naru_toml::FILE_NAME, wrangler},
     origin::Origin,
     program::{FileLayer, ImageParts, WorkerdParts},
-    tree::read_lossy,
+    tree::{Tree, read_lossy},
 };
 
 /// The directories to which the usual tools write, beside hidden ones.
@@ -97,13 +97,14 @@ impl JavaScript {
         advice::bundle::missing_globals(&code.unwrap_or_default())
     }
 
-    pub(super) fn undeclared_stores(&self) -> anyhow::Result<Vec<UndeclaredStore>> {
+    pub(super) fn undeclared_names(&self) -> anyhow::Result<Vec<UndeclaredName>> {
         if self.entry.is_none() {
             return Ok(Vec::new());
         }
         let code = if self.workerd_reason.is_some() { bundle::workerd_code } else { bundle::code };
-        let types = read_lossy(&self.dir.join(WRANGLER_TYPES));
-        Ok(UndeclaredStore::find(&code(&self.dir)?, &serde_json::to_string(&self.config)?, &types))
+        // Git may ignore the output of `wrangler types`.
+        let sources = Code::with_types(&Tree::new(&self.dir))? + &read_lossy(&self.dir.join(WRANGLER_TYPES));
+        Ok(UndeclaredName::find(&code(&self.dir)?, &serde_json::to_string(&self.config)?, &sources))
     }
 
     /// All of its wrangler file that decides about the image. Variables do not.

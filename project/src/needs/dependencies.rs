@@ -51,7 +51,10 @@ pub(super) fn check(
     {
         bail!("{}; {}", database.describe(), waiver(LocalDatabase::WAIVER));
     }
-    if let Some(store) = inputs.undeclared_stores.iter().find(|store| !waivers.contains(&store.name)) {
+    let is_settled = |name: &str| variables.contains_key(name) || waivers.contains(name);
+    let undeclared = inputs.undeclared_names.iter().filter(|found| !is_settled(&found.name));
+    let (secrets, stores): (Vec<_>, Vec<_>) = undeclared.partition(|found| found.is_secret());
+    if let Some(store) = stores.first() {
         bail!("{}; {}", store.describe(), waiver(&store.name));
     }
     if let Some((name, host)) = foreign_urls(inputs).find(|(name, _)| !waivers.contains(*name)) {
@@ -73,16 +76,17 @@ pub(super) fn check(
             imports::flags(waivers.iter().map(String::as_str).chain([host]))
         );
     }
-    let is_settled = |name: &str| variables.contains_key(name) || waivers.contains(name);
-    let unset: Vec<_> =
+    let listed: Vec<_> =
         inputs.example_variables.iter().filter(|variable| !is_settled(&variable.name)).collect();
-    if let Some(first) = unset.first() {
-        let names: Vec<_> = unset.iter().map(|variable| variable.name.as_str()).collect();
+    let names = listed.iter().map(|variable| &variable.name).chain(secrets.iter().map(|found| &found.name));
+    let names = Vec::from_iter(names.map(String::as_str).collect::<BTreeSet<_>>());
+    if !names.is_empty() {
         let flags: Vec<_> = names.iter().map(|name| format!("--secret {name}=VALUE")).collect();
+        let source = listed.first().filter(|_| listed.len() == names.len());
         bail!(
-            "{} lists {}, for which the code seems to have no default: give {}; if the application works without one, list \
+            "{} {}, for which the code seems to have no default: give {}; if the application works without one, list \
              it as `allow-missing` in naru.toml, or deploy with {}",
-            first.example,
+            source.map_or_else(|| "the project reads".into(), |first| format!("{} lists", first.example)),
             names.join(", "),
             flags.join(" "),
             imports::flags(waivers.iter().map(String::as_str).chain(names.iter().copied()))

@@ -42,7 +42,7 @@ pub fn check(merged: &mut Merged, inputs: &Inputs, target: &Target<'_>) -> anyho
             || bindings.unsupported_keys.contains_key(name)
             || bindings.compose_dependencies.iter().any(|dependency| dependency.name == name)
             || inputs.example_variables.iter().any(|variable| variable.name == name)
-            || inputs.undeclared_stores.iter().any(|store| store.name == name)
+            || inputs.undeclared_names.iter().any(|found| found.name == name)
             || super::dependencies::foreign_urls(inputs).any(|(variable, _)| variable == name)
             || super::dependencies::script_origin(inputs).is_some_and(|(host, _)| host == name)
             || (name == LocalDatabase::WAIVER && inputs.local_database.is_some())

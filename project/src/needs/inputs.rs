@@ -22,7 +22,7 @@ use crate::{
         example_variables::{self, ExampleVariable},
         local_servers::{LocalDatabase, LocalServers},
         outside_databases::OutsideDatabase,
-        undeclared_stores::UndeclaredStore,
+        undeclared_names::UndeclaredName,
     },
     build::Artifact,
     detect::{Recipe, server::Language},
@@ -79,7 +79,7 @@ pub struct Inputs {
     pub(super) local_servers: LocalServers,
     pub(super) local_database: Option<LocalDatabase>,
     pub(super) example_variables: Vec<ExampleVariable>,
-    pub(super) undeclared_stores: Vec<UndeclaredStore>,
+    pub(super) undeclared_names: Vec<UndeclaredName>,
     /// See [`crate::Program::script_origin`].
     pub(super) script_origin: Option<String>,
     /// The secrets that must each have the URL of a database: those of Hyperdrive bindings.
@@ -144,7 +144,7 @@ impl Inputs {
         }
         self.bindings.missing_globals =
             artifact.missing_globals.iter().map(|name| (*name).to_owned()).collect();
-        self.undeclared_stores.clone_from(&artifact.undeclared_stores);
+        self.undeclared_names.clone_from(&artifact.undeclared_names);
         self.script_origin.clone_from(&artifact.program.script_origin);
         self.bindings.python_conflict.clone_from(&artifact.python_conflict);
         self.bindings.unsupported_keys.extend(artifact.program.access_keys.clone());

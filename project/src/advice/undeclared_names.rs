@@ -1,0 +1,212 @@
+//! Finds a store or a secret that a JavaScript handler needs, and that no file declares, as when its author has added it in
+//! Cloudflare's dashboard. The application would be ready, and fail the requests that need it.
+
+use std::{
+    collections::{BTreeMap, HashSet},
+    sync::LazyLock,
+};
+
+use regex::Regex;
+
+use super::{bundle_code::without_texts, env_reads};
+
+/// The last words in the names of bindings.
+const DATABASE_WORDS: [&str; 3] = ["D1", "DATABASE", "DB"];
+const STORE_WORDS: [&str; 3] = ["BUCKET", "KV", "R2"];
+const SECRET_WORDS: [&str; 6] = ["KEY", "PASS", "PASSWORD", "SALT", "SECRET", "TOKEN"];
+
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct UndeclaredName {
+    pub name: String,
+    kind: Kind,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+enum Kind {
+    Database,
+    /// A key-value store or a bucket.
+    Store,
+    Secret,
+}
+
+impl UndeclaredName {
+    /// The JSON `declarations` has the name of each binding and variable. `sources` is the project's own code, with its types: the
+    /// packages in the bundle also read names that they do not need.
+    pub fn find(bundle: &str, declarations: &str, sources: &str) -> Vec<Self> {
+        let code = without_texts(bundle);
+        let (mut found, types) = (only_called(&code), types(sources));
+        let own: HashSet<_> =
+            sources.split(|letter: char| !letter.is_alphanumeric() && letter != '_').collect();
+        for (name, uses) in env_reads::find(&code).into_iter().filter(|(name, _)| own.contains(name)) {
+            let is_named = |words: &[&str]| name.rsplit('_').next().is_some_and(|last| words.contains(&last));
+            let kind = match (types.get(name).copied(), uses.store_method.as_deref()) {
+                (Some(Type::Optional), _) if !uses.is_demanded => continue,
+                (Some(Type::Binding(kind)), _) => kind,
+                (_, Some(method)) if is_constant(name) => Kind::of_method(method),
+                _ if uses.has_default => continue,
+                (None | Some(Type::Optional), _) if is_named(&DATABASE_WORDS) => Kind::Database,
+                (None | Some(Type::Optional), _) if is_named(&STORE_WORDS) => Kind::Store,
+                _ if is_named(&SECRET_WORDS) && (uses.is_demanded || !uses.is_tested) => Kind::Secret,
+                _ => continue,
+            };
+            found.entry(name).or_insert(kind);
+        }
+        let undeclared = found.into_iter().filter(|(name, _)| !declarations.contains(&format!("\"{name}\"")));
+        undeclared.map(|(name, kind)| Self { name: name.into(), kind }).collect()
+    }
+
+    pub fn is_secret(&self) -> bool {
+        self.kind == Kind::Secret
+    }
+
+    /// For a store.
+    pub fn describe(&self) -> String {
+        let (key, other) = match self.kind {
+            Kind::Database => ("d1_databases", ""),
+            _ => ("kv_namespaces", ", or as one of `r2_buckets`"),
+        };
+        format!(
+            "the code uses the store {name}, which no wrangler file declares: add it to wrangler.jsonc, as in \
+             {{ \"{key}\": [{{ \"binding\": \"{name}\" }}] }}{other}",
+            name = self.name
+        )
+    }
+}
+
+impl Kind {
+    fn of_method(method: &str) -> Self {
+        if matches!(method, "prepare" | "exec" | "batch") { Self::Database } else { Self::Store }
+    }
+}
+
+/// A member's type in TypeScript, as in `DB: D1Database`.
+#[derive(Clone, Copy)]
+enum Type {
+    Binding(Kind),
+    Text,
+    Optional,
+}
+
+fn types(sources: &str) -> BTreeMap<&str, Type> {
+    static MEMBER: LazyLock<Regex> = LazyLock::new(|| {
+        Regex::new(r"(?-u)(\w+)(\??): *(D1Database|KVNamespace|R2Bucket|string)\b")
+            .expect("the pattern is valid")
+    });
+    let mut types = BTreeMap::new();
+    for (_, [name, mark, kind]) in MEMBER.captures_iter(sources).map(|found| found.extract()) {
+        let found = match (mark, kind) {
+            ("?", _) => Type::Optional,
+            (_, "string") => Type::Text,
+            (_, "D1Database") => Type::Binding(Kind::Database),
+            _ => Type::Binding(Kind::Store),
+        };
+        // One declaration as a binding counts, whatever else has that name.
+        if !matches!(types.get(name), Some(Type::Binding(_))) {
+            types.insert(name, found);
+        }
+    }
+    types
+}
+
+/// A bundle has all modules, so a name that it only calls is a binding: a global one, or whatever a minifier has made of `env`.
+fn only_called(code: &str) -> BTreeMap<&str, Kind> {
+    static NAME: LazyLock<Regex> = LazyLock::new(|| {
+        let name = r"(?-u:\b)(?<name>[A-Z][A-Z0-9_]+)(?-u:\b)";
+        let member = r"(?<member>\.(?:(?<call>put|get|getWithMetadata|list|delete|prepare|exec)\()?)";
+        Regex::new(&format!("{name}{member}?")).expect("the pattern is valid")
+    });
+    let (mut called, mut others) = (BTreeMap::new(), HashSet::new());
+    for found in NAME.captures_iter(code) {
+        let name = found.name("name").expect("each match has it");
+        // In `$AB`, it is the end of another name.
+        if let Some(call) = found.name("call").filter(|_| !code[..name.start()].ends_with('$')) {
+            called.entry(name.as_str()).or_insert(Kind::of_method(call.as_str()));
+        } else if found.name("member").is_none() {
+            others.insert(name.as_str());
+        }
+    }
+    called.retain(|name, _| !others.contains(name));
+    called
+}
+
+fn is_constant(name: &str) -> bool {
+    !name.contains(char::is_lowercase)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Kind::*, *};
+
+    const TYPES: &str = "interface Env {\n\tmain: D1Database;\n\tMY_DB: D1Database;\n\tFILES?: R2Bucket;\n}
+        type Bindings = { POSTS: KVNamespace, S3_BUCKET: string, MAIL_KEY?: string }";
+
+    fn check(cases: &[(&str, Option<(&str, Kind)>)]) {
+        for (code, expected) in cases {
+            let expected = expected.map(|(name, kind)| UndeclaredName { name: name.into(), kind });
+            let found = UndeclaredName::find(code, r#"["MY_DB"]"#, &format!("{TYPES}\n{code}"));
+            assert_eq!(found, Vec::from_iter(expected), "{code}");
+        }
+    }
+
+    #[test]
+    fn a_name_whose_methods_are_those_of_a_store_is_one() {
+        check(&[
+            ("await LINKS.put(a, b); LINKS.get(a)", Some(("LINKS", Store))),
+            ("c.env.DB.prepare(sql)", Some(("DB", Database))),
+            ("e.PAGES.list()", Some(("PAGES", Store))),
+            (
+                "// .naru/build/adapter/kv.js\nfail('KV')\n// a.js\nenv.KV.get(a); log('KV error')",
+                Some(("KV", Store)),
+            ),
+            ("for (const AB of all) AB.get(a)", None),
+            ("env2.MY_DB.prepare(sql)", None),
+            ("const CACHE = new Cache(); CACHE.put(a, b)", None),
+            ("if (env.LOG) env.LOG.put(a, b)", Some(("LOG", Store))),
+            ("env.LOG?.put(a, b)", Some(("LOG", Store))),
+            ("env.FILES?.put(a, b)", None),
+            ("api = { V1: app }; api.V1.put(a)", None),
+            ("var $AB = new Map(); $AB.get(a); aCD.get(a)", None),
+            ("const { LINKS, NAME } = c.env; LINKS.get(NAME)", Some(("LINKS", Store))),
+            ("const {\n  LINKS: links\n} = env(c);\nif (links) links.get(a)", Some(("LINKS", Store))),
+            ("const db = env.NOTES; if (!db) return; db.prepare(sql)", Some(("NOTES", Database))),
+            ("const url = env.URL_A; fetch(url)", None),
+            ("page = `<script>\nAPI.get(a)</script>`", None),
+            ("// env.KV.put(a, b)", None),
+        ]);
+        assert_eq!(UndeclaredName::find("e.AA.get(a); e.BB.get(a)", "", "").len(), 2);
+    }
+
+    #[test]
+    fn a_store_that_is_only_passed_on_or_tested_is_known_by_its_type_or_its_name() {
+        check(&[
+            ("drizzle(env.DB)", Some(("DB", Database))),
+            ("new Dialect({ database: c.env[\"TODO_D1\"] })", Some(("TODO_D1", Database))),
+            ("if (!env.LINKS_KV) return fail();\nopen(env.LINKS_KV)", Some(("LINKS_KV", Store))),
+            ("if (!c.env.main) fail(); drizzle(c.env.main)", Some(("main", Database))),
+            ("open(env.POSTS)", Some(("POSTS", Store))),
+            ("drizzle(env.MY_DB, env.FILES)", None),
+            ("if (!env.FILES) {\n  throw new Error();\n}\nenv.FILES.put(a)", Some(("FILES", Store))),
+            ("use(env.S3_BUCKET, env.DB_NAME, env.REDIS_DB || 0)", None),
+        ]);
+        assert_eq!(UndeclaredName::find("drizzle(env.DB)", "", "use(env.OTHER)"), []);
+    }
+
+    #[test]
+    fn a_secret_is_needed_unless_the_code_goes_on_without_it() {
+        let needed = Some(("JWT_SECRET", Secret));
+        check(&[
+            ("sign(user, c.env.JWT_SECRET)", needed),
+            ("if (given === env.JWT_SECRET) admit()", needed),
+            ("if (await verify(token, process.env.JWT_SECRET)) admit()", needed),
+            ("const key = env.JWT_SECRET;\nif (!key) {\n  throw new Error();\n}", needed),
+            ("if (!env.A || !env.JWT_SECRET) return c.json({\n  error\n}, 500);", needed),
+            ("if (env.LOGIN && !env.JWT_SECRET) throw new Error();", None),
+            ("if (!env.JWT_SECRET) return next();\nsign(env.JWT_SECRET)", None),
+            ("if (env.JWT_SECRET) sign(env.JWT_SECRET)", None),
+            ("sign(env.JWT_SECRET ?? random())", None),
+            ("const { JWT_SECRET = \"a\" } = env;\nsign(JWT_SECRET)", None),
+            ("all = { key: env.JWT_SECRET };\nall.key && sign(all.key)", None),
+            ("send(env.MAIL_KEY, env.KEY_COUNT)", None),
+        ]);
+    }
+}

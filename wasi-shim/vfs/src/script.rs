@@ -1,6 +1,13 @@
 //! Runs SQL as text, for the command line.
 
-use std::{borrow::Cow, ops::Range, sync::Arc};
+use std::{
+    borrow::Cow,
+    ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
 
 use naru_data_client::Error;
 use rusqlite::{
@@ -17,6 +24,8 @@ const PARENTS_WITH_ACTIONS: &str = "SELECT DISTINCT k.\"table\" \
 
 /// The rows of a query are passed on when they have this many bytes.
 const BLOCK_BYTES: usize = 1 << 20;
+/// The most inserts that run in one job. A job for each costs a dump several times as much as SQLite does.
+const MAX_INSERTS: usize = 1000;
 
 /// The result of a statement.
 #[derive(Debug, Default, PartialEq)]
@@ -74,8 +83,20 @@ pub async fn run_script(
         (_, Some(committed)) => ScriptError::Partial { line: line(index), error, committed: line(committed) },
         (_, None) => ScriptError::RolledBack { line: line(index), error },
     };
-    let (mut session, mut committed) = (Session::new(database.clone()), None);
-    for (index, &statement) in statements.iter().enumerate() {
+    let (mut session, mut committed, mut next) = (Session::new(database.clone()), None, 0);
+    while let Some(&statement) = statements.get(next) {
+        let index = next;
+        // The last statement of the implicit transaction is followed by its COMMIT.
+        let end = if transaction.contains(&index) { transaction.end - 1 } else { statements.len() };
+        let inserts =
+            statements[index..end].iter().take(MAX_INSERTS).take_while(|found| is_plain_insert(found));
+        let count = if session.is_in_transaction() { inserts.count() } else { 0 };
+        next += count.max(1);
+        if count > 1 {
+            let ran = run_inserts(&mut session, &statements[index..next]).await;
+            ran.map_err(|(offset, error)| stopped(index + offset, committed, error))?;
+            continue;
+        }
         let begin = (transaction.contains(&index) && index == transaction.start).then_some("BEGIN IMMEDIATE");
         let commit = (index + 1 == transaction.end).then_some("COMMIT");
         for step in [begin, Some(statement), commit].into_iter().flatten() {
@@ -118,6 +139,26 @@ async fn run_statement(
         })?)
     };
     session.execute(Intent::of(sql), work).await?
+}
+
+/// Runs statements of an open transaction that return no rows. An error has the index of its statement.
+async fn run_inserts(session: &mut Session, inserts: &[&str]) -> Result<(), (usize, VfsError)> {
+    let inserts: Vec<_> = inserts.iter().map(|&insert| insert.to_owned()).collect();
+    let current = Arc::new(AtomicUsize::new(0));
+    let shared = current.clone();
+    let work = move |connection: &mut Connection| {
+        inserts.iter().enumerate().try_for_each(|(index, insert)| {
+            shared.store(index, Ordering::Relaxed);
+            connection.execute_batch(insert)
+        })
+    };
+    let ran = session.execute(Intent::Write, work).await.and_then(|ran| Ok(ran?));
+    ran.map_err(|error| (current.load(Ordering::Relaxed), error))
+}
+
+fn is_plain_insert(statement: &str) -> bool {
+    sql::begins_with(statement, "INSERT REPLACE")
+        && !words(statement).any(|word| word.eq_ignore_ascii_case("RETURNING"))
 }
 
 /// Refuses a statement that was written for foreign keys that are off, as they are by default in `sqlite3`. Here their actions

@@ -134,14 +134,18 @@ fn skip_blanks(mut sql: &str) -> &str {
     }
 }
 
-/// The bytes of the comment, the quoted text or else the character with which `sql` begins.
+/// The bytes of the comment, the quoted text, the run of ordinary ASCII or else the character with which `sql` begins.
 fn token_length(sql: &str) -> usize {
-    let delimiters = [("--", "\n"), ("/*", "*/"), ("'", "'"), ("\"", "\""), ("`", "`"), ("[", "]")];
-    match delimiters.into_iter().find(|(open, _)| sql.starts_with(open)) {
-        Some((open, close)) => {
-            sql[open.len()..].find(close).map_or(sql.len(), |index| open.len() + index + close.len())
-        }
-        None => sql.chars().next().map_or(0, char::len_utf8),
+    let is_ordinary =
+        |byte: &u8| byte.is_ascii() && !matches!(byte, b'-' | b'/' | b'\'' | b'"' | b'`' | b'[' | b';');
+    let until = |close: u8| sql[1..].find(char::from(close)).map_or(sql.len(), |index| index + 2);
+    match sql.as_bytes() {
+        [b'-', b'-', ..] => until(b'\n'),
+        [b'/', b'*', ..] => sql[2..].find("*/").map_or(sql.len(), |index| index + 4),
+        [quote @ (b'\'' | b'"' | b'`'), ..] => until(*quote),
+        [b'[', ..] => until(b']'),
+        [first, ..] if is_ordinary(first) => sql.bytes().take_while(is_ordinary).count(),
+        _ => sql.chars().next().map_or(0, char::len_utf8),
     }
 }
 

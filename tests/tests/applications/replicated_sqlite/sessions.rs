@@ -110,6 +110,30 @@ async fn a_script_streams_the_rows_of_a_query_and_never_repeats_them() {
 }
 
 #[tokio::test]
+async fn the_inserts_of_a_script_keep_their_lines_their_rows_and_their_transaction() {
+    let (network, [mut reader, _]) = two_containers().await;
+    let inserts = "INSERT INTO t VALUES (1);\n".repeat(2500);
+    for (script, expected, count) in [
+        (format!("{inserts}INSERT INTO t VALUES (1, 2);\n{inserts}"), "line 2501: *changed nothing", 0),
+        (format!("BEGIN;\n{inserts}"), "line 2501: *no COMMIT", 0),
+        (format!("{inserts}INSERT INTO t VALUES (7) RETURNING a;\n{inserts}"), "Ok*[[Integer(7)]]", 5001),
+        (
+            format!("BEGIN;{inserts}COMMIT;\nBEGIN;{inserts}INSERT INTO u VALUES (1)"),
+            "line 5002: *line 2501 stay",
+            7501,
+        ),
+    ] {
+        let rows = Arc::new(Mutex::new(String::new()));
+        let shared = rows.clone();
+        let on_rows = move |table: &Table| *shared.lock() = format!("{:?}", table.rows);
+        let result = run_script(&network.client(1 << 20), &script, on_rows).await;
+        let text = result.map_or_else(|error| error.to_string(), |()| format!("Ok {}", rows.lock()));
+        assert!(expected.split('*').all(|part| text.contains(part)), "{text}");
+        check(&mut reader, &[("SELECT count(*) FROM t", &format!("Integer({count})"))]).await;
+    }
+}
+
+#[tokio::test]
 async fn a_transaction_is_limited_and_a_scan_reads_ahead() {
     let (network, [mut writer, mut reader]) = two_containers().await;
     let cases = [

@@ -12,6 +12,7 @@ use naru_application::{
     names::FILE_KEYS,
     rollback::{record_return, replaced_canary, target},
 };
+use naru_project::Member;
 use serde_json::json;
 
 use super::{api::ApplicationApi, logins, progress::Goal, rollout, unkept_files, withdrawal};
@@ -33,13 +34,17 @@ pub async fn rollback(args: RollbackArgs) -> anyhow::Result<()> {
         (None, Some(_)) => naru_project::open_members(Path::new("."), flags.cluster.environment.as_deref())?,
         _ => None,
     };
-    let names = members.map_or_else(
-        || vec![flags.app.clone()],
-        |all| all.into_iter().map(|member| Some(member.name)).collect(),
-    );
+    let applications = match members.zip(args.commit.as_deref()) {
+        Some((members, commit)) => members_at(commit, members, &flags).await?,
+        None => {
+            let api = ApplicationApi::connect(&flags).await?;
+            let current = rollout::observed(&api, api.existing().await?).await?;
+            vec![(api, current)]
+        }
+    };
     let mut rollbacks = Vec::new();
-    for app in names {
-        rollbacks.push(prepare(&args, &TargetArgs { app, ..flags.clone() }).await?);
+    for (api, current) in applications {
+        rollbacks.push(prepare(&args, api, current).await?);
     }
     // The reverse of a deployment's order: callers go back before the members that they call.
     rollbacks.reverse();
@@ -55,9 +60,39 @@ pub async fn rollback(args: RollbackArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn prepare(args: &RollbackArgs, flags: &TargetArgs) -> anyhow::Result<Rollback> {
-    let api = ApplicationApi::connect(flags).await?;
-    let (name, current) = (&api.application.name, rollout::observed(&api, api.existing().await?).await?);
+/// The deployed members, without those that were added after `commit`. Deleting these would lose their secrets, so they stay.
+async fn members_at(
+    commit: &str,
+    members: Vec<Member>,
+    flags: &TargetArgs,
+) -> anyhow::Result<Vec<(ApplicationApi, Application)>> {
+    let mut deployed = Vec::new();
+    for Member { name, .. } in members {
+        let api = ApplicationApi::connect(&TargetArgs { app: Some(name.clone()), ..flags.clone() }).await?;
+        match api.read().await? {
+            Some(stored) => deployed.push((rollout::observed(&api, stored).await?, api)),
+            None => eprintln!("naru: {name} is not deployed, and a rollback does not create it"),
+        }
+    }
+    ensure!(!deployed.is_empty(), "nothing was changed, because no member is deployed: run `naru deploy`");
+    let all: Vec<_> = deployed.iter().map(|(application, _)| application).collect();
+    let are_newer: Vec<_> = all.iter().map(|member| commits::is_added_after(member, commit, &all)).collect();
+    let mut older = Vec::new();
+    for ((application, api), is_newer) in deployed.into_iter().zip(are_newer) {
+        if is_newer {
+            let (name, arguments) = (&api.application.name, api.application.arguments());
+            eprintln!(
+                "naru: {name} was added after that commit, and stays as it is: `naru delete {arguments}` removes it"
+            );
+        } else {
+            older.push((api, application));
+        }
+    }
+    Ok(older)
+}
+
+async fn prepare(args: &RollbackArgs, api: ApplicationApi, current: Application) -> anyhow::Result<Rollback> {
+    let name = &api.application.name;
     let at_commit = args.commit.as_ref().map(|commit| {
         commits::version_at(&current, commit).map(|record| record.number).with_context(|| {
             format!(

@@ -76,13 +76,21 @@ async fn members_are_deployed_and_go_back_as_one() {
 
     project.write("web/naru.toml", "stores.CART = 'cart'");
     project.write("web/index.js", &WEB.replace("web 1", "web 2"));
+    project.write("naru.toml", "members = ['web', 'orders', 'docs']");
+    project.write("docs/index.html", "docs");
     commit(&project);
-    deploy(&project);
+    project.naru(&["deploy", "--timeout", "8m"]).ok();
     assert_eq!(site.get("/").await, "web 2, orders 3 for web");
+    project.write("naru.toml", "members = ['web', 'orders', 'docs', 'blog']");
+    project.write("blog/index.html", "blog");
     let refusal = project.naru(&["rollback", "--commit", "0000000"]).refused();
     assert!(refusal.contains("no good version of the commit"), "{refusal}");
     for _ in 0..2 {
-        project.naru(&["rollback", "--commit", &second]).ok();
+        let rollback = project.naru(&["rollback", "--commit", &second]);
+        for note in ["docs was added after that commit", "blog is not deployed"] {
+            assert!(rollback.stderr.contains(note), "{}", rollback.stderr);
+        }
+        rollback.ok();
         assert_eq!(site.get("/").await, "web 1, orders 2 for web");
     }
     project.naru(&["stop", "web"]).ok();

@@ -38,7 +38,7 @@ pub use naru_wasm_engine::{
     Inspection, Limits, LoadError, LogStream, LogWriter, MachineCode, ManifestReader, MemoryGuard,
     MissingImports, Module, ModuleCode, ModuleKind, Mount, NetworkError, NetworkNamespace, Origin,
     PipeReader, PodHost, PodNetwork, Program, Protocol, RequestEvent, RequestObserver, Reuse, SpaceRequest,
-    WasmFiles, confine_process, event_loops,
+    WasmFiles, confine_process, data_service, event_loops,
 };
 use naru_wasm_engine::{Capability as _, ConvertError, Converter, Extensions};
 use naru_wasm_legacy::{SpinHttp, WasiCandidate, convert, needs_conversion};

@@ -29,6 +29,7 @@ mod path_fault; // Why pods do not reach another host.
 mod paths; // Chooses between the tunnel and direct routes.
 mod peers; // Which nodes need encryption.
 mod probe; // Tests the network between two hosts.
+mod queue_address; // Where Linux containers send messages.
 mod ruleset; // Observes the nftables ruleset.
 mod spoofing; // Drops packets with spoofed source addresses.
 mod table_watch; // Notices changes of nftables tables by other programs.
@@ -61,6 +62,7 @@ pub use node_routes::Way;
 pub use path_fault::PathFault;
 pub use paths::{ENCRYPTION_UNAVAILABLE, PathProblem, Paths, RoutedNode, probe_routed_nodes};
 pub use peers::{NodeRange, Peers, PublishedKey};
+pub use queue_address::{QUEUE_ADDRESS, listen_for_messages};
 pub use ruleset::{TableDeletions, Tables};
 pub use table_watch::{TableChange, TableWatch};
 pub use tcp_sockets::TcpSockets;

@@ -135,6 +135,9 @@ async fn handle(network: &Network, client: IpAddr, bytes: &[u8], is_tcp: bool) -
         if name.ends_with(".localhost") {
             return resolver::records(zone, &format!("{SERVICE}.{NAMESPACE}.svc.{}", zone.domain()));
         }
+        if name == "queue.naru.internal" {
+            return Records::Found(vec![Known::Address(naru_host_network::QUEUE_ADDRESS.into())]);
+        }
         resolver::records(zone, name)
     });
     if records == Records::External {

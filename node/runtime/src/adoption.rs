@@ -82,6 +82,12 @@ impl Pods {
         } else if let Err(error) = sandbox.open_host_ports() {
             tracing::warn!(sandbox = sandbox.id, %error, "a pod lost a port of the host");
         }
+        if sandbox.is_ready()
+            && !sandbox.has_shortcuts()
+            && let Err(error) = self.serve_queues(&sandbox).await
+        {
+            tracing::warn!(sandbox = sandbox.id, error, "a pod lost its queues");
+        }
         let sandbox = Arc::new(sandbox);
         let mut adopted = Vec::with_capacity(containers.len());
         for status in containers {

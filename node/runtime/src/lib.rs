@@ -50,6 +50,7 @@ mod oom_killer; // Kills WebAssembly containers before the kernel kills their wo
 mod pods; // All sandboxes and containers.
 mod process; // Locks, socket, parent process.
 mod project_files; // Warns of refused writes among an application's own files.
+mod queue_server; // Takes the messages of Linux containers.
 mod refused_write; // Recognizes a refused write in a log.
 mod sandbox; // The record of a pod.
 mod settings;
@@ -355,7 +356,8 @@ async fn open(
         Ok((linux, left)) => (Ok(Arc::new(linux)), Some(left)),
         Err(reason) => (Err(reason), None),
     };
-    let pods = Arc::new(Pods::new(images, network, wasm.clone(), wasm.warnings.clone(), linux, plugins));
+    let (warnings, broker) = (wasm.warnings.clone(), wasm.key_value.clone());
+    let pods = Arc::new(Pods::new(images, network, wasm.clone(), warnings, broker, linux, plugins));
     if let Some(left) = left {
         pods.adopt(left).await;
     }

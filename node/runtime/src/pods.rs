@@ -39,6 +39,7 @@ use super::{
     error::PodError,
     events::Events,
     image_volumes,
+    key_value::KeyValueBroker,
     linux::{Linux, PodPlugins, SandboxNetwork},
     log_tail, messages, project_files,
     sandbox::{Sandbox, is_host_network},
@@ -58,6 +59,7 @@ pub(super) struct Pods {
     pub events: Events,
     pub wasm: Arc<dyn Backend>,
     pub warnings: Warnings,
+    pub key_value: KeyValueBroker,
     /// The backend for Linux containers, or the reason why there is none.
     pub linux: Result<Arc<Linux>, String>,
     /// Tasks that outlive the call that has started them. The shutdown gives them as much time as calls in flight.
@@ -91,6 +93,7 @@ impl Pods {
         network: Network,
         wasm: Arc<dyn Backend>,
         warnings: Warnings,
+        key_value: KeyValueBroker,
         linux: Result<Arc<Linux>, String>,
         plugins: Option<Arc<PodPlugins>>,
     ) -> Self {
@@ -102,6 +105,7 @@ impl Pods {
             events,
             wasm,
             warnings,
+            key_value,
             linux,
             tasks,
             sandbox_changes,
@@ -656,6 +660,7 @@ impl Pods {
             }
             self.open_linux(sandbox).await?;
             self.end_shortcuts(sandbox);
+            self.serve_queues(sandbox).await.map_err(PodError::Start)?;
         }
         let mut leases = vec![self.images.lease(&image)];
         leases.extend(image_volumes::resolve(&self.images, &mut config.mounts).await?);

@@ -75,10 +75,6 @@ pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
             let stores: Vec<_> = stores.collect();
             let keys = ["limits.request-timeout", "migrations", "runtime-config"].into_iter();
             let keys: Vec<_> = keys.chain(stores.iter().map(String::as_str)).collect();
-            merged.exclude(
-                &["send-to"],
-                &format!("{name} is a Linux image, which sends messages through the cluster's API"),
-            )?;
             merged.exclude(&keys, &format!("{name} is a Linux image"))
         }
         DataUse::Wasm { trigger: Trigger::Command, .. } => merged

@@ -505,7 +505,6 @@ fn a_setting_without_effect_is_refused_by_its_origin() {
     service().check_refused(Some("storage.paths = ['/a']"), "--no-storage", "`storage.paths` in naru.toml");
     linux(&[]).check_refused(Some("queues = [{ name = 'a' }]"), "--expose tcp", "call an HTTP handler");
     linux(&[]).check_refused(None, "--request-timeout 1s", "Linux image: leave out --request-timeout");
-    linux(&[]).check_refused(Some("send-to = ['a.b']"), "", "leave out `send-to` in naru.toml");
     linux(&[]).check_refused(Some("stores.a = 'b'"), "", "leave out `stores.a` in naru.toml");
     linux(&[]).check_refused(Some("migrations = 'sql'"), "", "leave out `migrations` in naru.toml");
     linux(&[]).check_refused(None, "--scale-to-zero=false --idle-timeout 5s", "cannot idle in place");

@@ -143,7 +143,9 @@ async fn no_way_into_a_handler_can_forge_a_delivery() {
 async fn a_guests_message_wakes_its_handler_and_continues_its_trace() {
     let fixture = Fixture::shared(&["spin5", "spin7"]);
     fixture.apply(SLEEPING_HANDLER);
-    let sender = fixture.run(Pod::new("sender", "spin5:v1").annotation("queues", "shop")).await;
+    let sender =
+        Pod::new("sender", "spin5:v1").annotation("queues", "shop").annotation("send-to", "post=shop.mail");
+    let sender = fixture.run(sender).await;
     let sender = sender.header("traceparent", &format!("00-{TRACE}-00000000000000c1-01"));
     // The message is a script that sends another, by WASI 0.3.
     let send = "fetch | http://queue.naru.internal/mail";
@@ -152,6 +154,7 @@ async fn a_guests_message_wakes_its_handler_and_continues_its_trace() {
             (format!("{send} | {send} | print | delivered twice").as_str(), r#"202 {"id":"*"}"#),
             ("fetch | http://queue.naru.internal/other | x", "404 *add it to [[queues]] in naru.toml*"),
             ("fetch | http://queue.naru.internal/bank.mail | x", "400 cannot send a message to the queue*"),
+            ("fetch | http://queue.naru.internal/post | print | named", "202 *"),
             (send, "405 *"),
         ])
         .await;
@@ -160,12 +163,12 @@ async fn a_guests_message_wakes_its_handler_and_continues_its_trace() {
     let api = fixture.api().await;
     let workload = &fixture.cluster.url("apis/telemetry.naru.dev/v1alpha1", "workloads/deployment.handler");
     // A debug build compiles the handler in this time.
-    eventually_within(3 * DEADLINE, "both deliveries are in the sender's trace", async || {
+    eventually_within(3 * DEADLINE, "all deliveries are in the sender's trace", async || {
         let page = api.get(&format!("{workload}/requests")).await.json();
         let delivered = page["items"].as_array().into_iter().flatten().filter(|request| {
             request["traceId"] == TRACE && request["path"] == "/.naru/queues/mail" && request["status"] == 200
         });
-        if delivered.count() >= 2 { Ok(()) } else { Err(page.to_string()) }
+        if delivered.count() >= 3 { Ok(()) } else { Err(page.to_string()) }
     })
     .await;
     eventually("the handler has run the second message", async || {

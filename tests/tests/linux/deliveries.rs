@@ -1,13 +1,20 @@
-//! Messages of Queues for Linux containers.
+//! Messages of Queues, to and from Linux containers.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fs};
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
-use naru_tests::{Namespace, api::Api, eventually};
+use naru_tests::{
+    Namespace,
+    api::Api,
+    eventually,
+    linux::{LinuxCluster, image},
+    signal,
+};
 use ring::signature::{ECDSA_P256_SHA256_FIXED, UnparsedPublicKey};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::start_pod;
+use crate::{ready, start_pod};
 
 /// Serves a CGI script, which writes its request's headers and body to `/tmp/request`.
 const SERVER: &str = r#"
@@ -93,4 +100,34 @@ async fn a_linux_handler_gets_a_cloud_event_with_a_token_that_it_can_verify() {
         if status.contains("hostNetwork") { Ok(()) } else { Err(status) }
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_pod_that_may_reach_nothing_else_sends_messages_also_after_the_runtime_is_replaced() {
+    let linux = LinuxCluster::start().await;
+    let kubectl = linux.cluster.kubectl();
+    kubectl.apply(&format!(
+        "{{apiVersion: naru.dev/v1alpha1, kind: Queue, metadata: {{name: shop.mail}}, spec: {{target: {{service: none}}}}}}\n---\n\
+         {{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {{name: only-dns}}, \
+         spec: {{podSelector: {{}}, policyTypes: [Ingress, Egress], egress: [{{ports: [{{port: 53, protocol: UDP}}]}}]}}}}\n---\n\
+         {{apiVersion: v1, kind: Pod, metadata: {{name: shop, annotations: {{wasm.naru.dev/queues: shop}}}}, \
+         spec: {{terminationGracePeriodSeconds: 0, containers: [{{name: main, image: '{}', command: [sleep, '1000']}}]}}}}",
+        image("busybox")
+    ));
+    ready(&kubectl, "shop");
+    start_pod(&kubectl, "other", &json!({}), &json!({}));
+    let send = |pod: &str| {
+        kubectl.run(&["exec", pod, "--", "wget", "-qO-", "--post-data=a", "http://queue.naru.internal/mail"])
+    };
+    assert!(send("shop").ok().starts_with(r#"{"id":"#));
+    assert!(send("other").refused().contains("Connection refused"));
+
+    let pid = fs::read_to_string(linux.cluster.data_dir().join("nodes/naru/runtime/runtime.pid")).unwrap();
+    signal(pid.trim().parse().unwrap(), Signal::KILL);
+    eventually("the next runtime takes the pod's messages", async || {
+        let output = send("shop");
+        if output.stdout.starts_with(r#"{"id":"#) { Ok(()) } else { Err(output.stderr) }
+    })
+    .await;
+    assert_eq!(kubectl.pod_field("shop", ".status.containerStatuses[0].restartCount"), "0");
 }

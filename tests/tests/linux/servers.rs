@@ -35,6 +35,15 @@ require('http').createServer((request, response) => {
   }
 }).listen(process.env.PORT);";
 
+/// It logs its messages. A request for `/QUEUE/BYTES` sends one of that size, and gets the status and the text of the response.
+const SENDER: &str = "require('http').createServer(async (request, response) => {
+  if (request.method === 'POST') return request.on('data', (body) => console.log(`got ${body}`)).on('end', () => response.end());
+  const [, queue, bytes] = request.url.split('/');
+  if (!queue) return response.end();
+  const sent = await fetch(`http://queue.naru.internal/${queue}`, { method: 'POST', body: 'x'.repeat(bytes) });
+  response.end(`${sent.status} ${await sent.text()}`);
+}).listen(process.env.PORT);";
+
 const FASTAPI: &str = "import sqlite3, subprocess
 from fastapi import FastAPI
 from fastapi.middleware.trustedhost import TrustedHostMiddleware
@@ -165,6 +174,38 @@ async fn fastapi_has_its_native_code_is_checked_by_its_host_name_and_keeps_its_d
         assert_eq!(site.get(&format!("/write?file={file}")).await, r#""table t already exists""#);
     }
     assert_eq!(site.get("/count").await, "[2,2]");
+}
+
+#[tokio::test]
+async fn a_server_at_port_80_sends_only_to_its_own_queues_and_those_that_it_names() {
+    naru_test_needs::programs(&["npm"]);
+    let project = ServerProject::create("node");
+    project.write("package.json", r#"{"scripts": {"start": "node server.js"}}"#);
+    project.write("server.js", SENDER);
+    let deploy = |name: &str, settings: &str| {
+        let base = image("node");
+        project.write("naru.toml", &format!("name = '{name}'\nbuild.base = '{base}'\n{settings}"));
+        Site::at(&project.deploy(&["--replicas", "1"]).ok())
+    };
+    deploy("mailer", "queues = [{ name = 'mail' }, { name = 'other' }]");
+    let shop = deploy("shop", "port = 80\nqueues = [{ name = 'own' }]\nsend-to = ['mailer.mail']");
+    for (path, expected) in [
+        ("/mailer.mail/3", "202"),
+        ("/own/2", "202"),
+        ("/mailer.other/1", "400 cannot send a message to the queue \"mailer.other\""),
+        ("/mail/1", "404"),
+        ("/mailer.mail/5000000", "413"),
+    ] {
+        let response = shop.get(path).await;
+        assert!(response.starts_with(expected), "{path}: {response}");
+    }
+    for (name, message) in [("mailer", "got xxx"), ("shop", "got xx")] {
+        eventually(&format!("{name} has its message"), async || {
+            let log = project.naru(&["logs", "--app", name]).ok();
+            if log.contains(message) { Ok(()) } else { Err(log) }
+        })
+        .await;
+    }
 }
 
 #[tokio::test]

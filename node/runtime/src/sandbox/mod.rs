@@ -24,7 +24,7 @@ use naru_protocol::{USES_NODE_DNS, WORKLOAD};
 use naru_streaming::tunnel;
 use naru_telemetry::{ApplicationPod, PodRecorder, Telemetry, TenantMeter};
 use tokio::sync::{OnceCell, RwLock, RwLockReadGuard};
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use crate::{clock::now, localhost_tunnel::LocalhostTunnel};
 
@@ -61,6 +61,8 @@ pub(super) struct Sandbox {
     pub recorder: Arc<PodRecorder>,
     /// Set if the pod has the annotation for it.
     pub tunnel: Option<Arc<LocalhostTunnel>>,
+    /// The task that takes the messages of its Linux containers.
+    pub queue_server: OnceCell<AbortOnDropHandle<()>>,
     network: Network,
     is_ready: AtomicBool,
     stopped: CancellationToken,
@@ -98,6 +100,7 @@ impl Sandbox {
             dns: Arc::new(dns),
             own_address,
             linux: OnceCell::new(),
+            queue_server: OnceCell::new(),
             namespace: Arc::default(),
             has_shortcuts: Arc::new(AtomicBool::new(true)),
             cpu_nanoseconds: AtomicU64::default(),

@@ -106,6 +106,7 @@ pub async fn runtime(dir: &tempfile::TempDir, cidr: &str) -> Runtime {
             network,
             wasm.clone(),
             wasm.warnings.clone(),
+            wasm.key_value.clone(),
             Err("these are tests".to_owned()),
             None,
         )),

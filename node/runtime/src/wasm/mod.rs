@@ -64,7 +64,7 @@ use naru_wasm_settings::{AssetSettings, ContainerSettings, HttpTarget, HttpTrigg
 use on_demand::Placement;
 use outgoing::{Outgoing, Proxies, Trust};
 use parking_lot::Mutex;
-use pod_host::ContainerHost;
+pub(crate) use pod_host::ContainerHost;
 use pod_network::PodNet;
 use program::{ChosenProgram, MissingProgram};
 use recording::{RecordedLog, SidecarRecords};
@@ -498,15 +498,7 @@ impl Backend for Wasm {
         } else {
             Vec::new()
         };
-        let host = Arc::new(ContainerHost {
-            pod: sandbox.metadata(),
-            container: container.to_owned(),
-            warnings: self.warnings.clone(),
-            key_value: self.key_value.clone(),
-            credentials: Default::default(),
-            refresh: Default::default(),
-            recent: Default::default(),
-        });
+        let host = Arc::new(ContainerHost::new(sandbox, container, &self.warnings, &self.key_value));
         file_warnings::send(request, &loaded, &trust, &*host);
         let reuse = reuse::limited(reuse, &loaded.components, &*host);
         let idle_timeout = loaded.idle_timeout(&options, subscribes);

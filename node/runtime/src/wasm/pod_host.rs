@@ -13,6 +13,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     key_value::{CachedCredentials, KeyValueBroker},
+    sandbox::Sandbox,
     warnings::Warnings,
 };
 
@@ -38,6 +39,19 @@ pub struct ContainerHost {
 }
 
 impl ContainerHost {
+    /// Without the name of a `container`, warnings are about the pod.
+    pub fn new(sandbox: &Sandbox, container: &str, warnings: &Warnings, key_value: &KeyValueBroker) -> Self {
+        Self {
+            pod: sandbox.metadata(),
+            container: container.to_owned(),
+            warnings: warnings.clone(),
+            key_value: key_value.clone(),
+            credentials: CachedCredentials::default(),
+            refresh: OnceLock::new(),
+            recent: Mutex::default(),
+        }
+    }
+
     /// Fetches the credentials for the key-value store before their first use, and keeps them valid.
     pub fn prepare_key_value(&self) {
         self.refresh.get_or_init(|| self.key_value.keep_fresh(self.pod.clone(), self.credentials.clone()));

@@ -1,6 +1,7 @@
 //! Requests about the messages of a Queue.
 
 pub mod http;
+pub mod sender;
 
 use std::time::Duration;
 

@@ -125,6 +125,9 @@ impl OciRuntime {
 
 /// Whether the program is gVisor's `runsc`. gVisor runs each container on a kernel of its own, so the host sees the
 /// container's cgroup, but not its processes.
+///
+/// In such a container, an empty `/tmp` is in memory and always writable, `/proc` shows neither the pod's sysctls nor a resize, and
+/// an exec has no `/dev/tty`. With the `runsc` of Debian 12, reads from sockets sometimes fail with `EAGAIN`.
 pub(crate) fn is_gvisor(program: &Path) -> bool {
     program.file_name().is_some_and(|name| name == "runsc")
 }

@@ -4,6 +4,9 @@
 //! connection to the leader for each namespace, which the leader serves like that of a pod. So one budget bounds all requests
 //! of a namespace there, and no namespace waits behind another's bytes.
 //!
+//! So a request costs a round trip between hosts for each hop: from a node without a member to any member, from a follower to the
+//! leader, and from the leader to a majority.
+//!
 //! **Invariant:** [`naru_data_client::Error::Unavailable`] means that a request has had no effect.
 
 mod data;

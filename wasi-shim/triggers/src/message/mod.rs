@@ -1,6 +1,7 @@
 //! The message trigger: calls a component for each message of Redis, MQTT or `wasmcloud:messaging`.
 //!
 //! No message is handled twice, also if its handler fails. Those that are published while a connection is down are lost.
+//! While a pod is replaced, both pods get each message of Redis and MQTT, and the old one's backlog is lost.
 //!
 //! Not here: the brokers' protocols. [`Subscribe`] hides them.
 

@@ -3,6 +3,9 @@
 //! Routes are charged oldest first, and one that does not fit is [closed](super::overflow). Ingresses have a budget apart from
 //! that of the Gateway API's routes.
 //!
+//! A match counts for each hostname and listener. The text of its annotations, filters, backends and CA certificates counts as further
+//! matches, and so does each host of an Ingress's certificates.
+//!
 //! **Invariant:** no expression is compiled, and no annotation or CA certificate is copied for a rule, before it is charged. So the
 //! work for a namespace is bounded, too.
 

@@ -2,6 +2,7 @@
 //!
 //! A client is an IPv4 address or an IPv6 /64 network. Each request in flight counts as a connection, so that HTTP/2 and a
 //! proxy's shared connections are no way around the limit. Counts belong to the route's name, and outlast changes of its rules.
+//! A site with a /56 network therefore counts as up to 256 clients.
 //!
 //! **Invariant:** the number of addresses that visitors have does not decide the memory here.
 

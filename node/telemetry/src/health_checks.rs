@@ -1,4 +1,7 @@
 //! Recognizes the lines in which servers log a health check that has passed. A doubtful line is not one.
+//!
+//! Such a line has a GET of the health path, and either the status 200 or 204, or no status and nothing after the path. A word such as
+//! `error` or `failed` keeps it in the log.
 
 /// Whether `line` is an access log's entry for a successful GET of `path`.
 pub fn is_passed_check(line: &str, path: &str) -> bool {

@@ -1,6 +1,9 @@
 //! JavaScript's two engines, beside workerd alone: the CPU time of a request, and the first request after idling.
 //!
 //! Needs root.
+//!
+//! On workerd, each request also passes the gateway and Naru's own Worker. Each call of a store is an HTTP request to the sidecar,
+//! which runs in the interpreter.
 
 use std::{
     fs,

@@ -2,6 +2,9 @@
 //!
 //! A host's speed drifts. So Naru and its peer take turns in short rounds, and a ratio is the median of the rounds' ratios.
 //! This program is not optimised, and must do little itself while it measures.
+//!
+//! A gateway makes about as many system calls as nginx, but takes more CPU time outside the kernel. A large body is copied more
+//! often at an application's URL than through a Service.
 
 use std::{
     net::SocketAddr,

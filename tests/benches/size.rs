@@ -3,6 +3,13 @@
 //!
 //! `-- applications` or `-- nodes` runs one part. A further number, as in `-- applications 1000`, leaves out the rows with
 //! more Applications or nodes, and the report stays as it is.
+//!
+//! Some costs grow with the cluster. The leader and the nodes compute all routes again when an Ingress, a Gateway or a Namespace
+//! changes, or an Application with a foreign host name or its own certificate is created or deleted. Most lists with a selector read
+//! all objects of their kind in the namespace, and a new leader's controllers read all objects before they act.
+//!
+//! After a deletion, events stay in memory for an hour, and changes for watches for five minutes. So a cluster that deploys and
+//! deletes at a steady rate should level off only after about 70 minutes.
 
 use std::{
     path::Path,

@@ -1,4 +1,4 @@
-//! Helpers for benchmarks: load, peers, the resource usage of processes, tables, and the page that contains the tables.
+//! Helpers for benchmarks: load, peers, the resource usage of processes, tables, and the pages that contain the tables.
 
 mod chart;
 mod load;
@@ -27,6 +27,7 @@ use crate::{
 };
 
 const PERFORMANCE_PAGE: &str = "docs/reference/performance.md";
+const BENCHMARKS_PAGE: &str = "docs/reference/benchmarks.md";
 
 /// Measured values of one quantity.
 #[derive(Debug, Clone, Default)]
@@ -143,9 +144,12 @@ impl fmt::Display for Table {
     }
 }
 
-/// Prints a section's table and puts it into `docs/reference/performance.md`, between the marks of that section.
+/// Prints a section's table and puts it between the marks of that section: in `docs/reference/performance.md` if that page has
+/// them, and otherwise in `docs/reference/benchmarks.md`.
 pub fn report(section: &str, command: &str, table: &Table) {
-    report_on(PERFORMANCE_PAGE, section, command, table);
+    let page = std::fs::read_to_string(result_file(PERFORMANCE_PAGE)).unwrap_or_default();
+    let is_headline = page.contains(&format!("<!-- bench {section} -->"));
+    report_on(if is_headline { PERFORMANCE_PAGE } else { BENCHMARKS_PAGE }, section, command, table);
 }
 
 /// As [`report`], for the page at this path in the checkout.

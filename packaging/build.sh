@@ -8,7 +8,8 @@ glibc=$(packaging/glibc.sh)
 target=$(rustc -vV | sed -n 's/^host: //p')
 tools/setup.sh dist zig >&2
 export PATH=$tools/zig/bin:$PATH PYTHONPATH=$tools/zig
-# The binary embeds its build date.
+# The binary embeds its build date. Crates with C code take it as an input, so another commit rebuilds most crates unless it is fixed.
+# Builds of one commit can differ between hosts, so compare digests before you rely on another build's `make release-check`.
 export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct)}
 # jemalloc would take this host's page size, and abort on Arm kernels with larger pages. 2^16 bytes is the largest.
 [[ $target != aarch64-* ]] || export JEMALLOC_SYS_WITH_LG_PAGE=16

@@ -1,4 +1,7 @@
 //! `naru runtime`: runs only the container runtime.
+//!
+//! Any CRI client can use its socket. Clients that send the socket's path as the authority, such as those in Python, get
+//! `PROTOCOL_ERROR`, and must set `grpc.default_authority` to `localhost`.
 
 use std::net::UdpSocket;
 

@@ -2,6 +2,9 @@
 //!
 //! The stores have timestamps of all members. One whose clock is behind writes timestamps that look old, so each member
 //! publishes its time, and the others note it if it differs from theirs.
+//!
+//! A member needs up to a minute after its start to follow the majority's clock. A wrong clock on a host without a member goes
+//! unnoticed.
 
 use std::{
     collections::HashMap,

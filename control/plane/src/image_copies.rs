@@ -2,6 +2,8 @@
 //! The backups of volumes are read in the same way.
 //!
 //! A member that hangs must not block copying from the others: all are queried at once, and each step has a deadline.
+//!
+//! An import completes when most voters have the image. A new member can vote before it has all images.
 
 use std::{io, sync::Arc, time::Duration};
 

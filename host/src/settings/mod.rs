@@ -4,6 +4,9 @@
 //!
 //! **Invariant:** only a start that holds the directory's lock, and has succeeded, changes the file.
 //! Not here: which keys exist, and how they combine with the given flags (`cli`).
+//!
+//! A node in `nodes/` of a server's data directory shares that file, unless another node there does so already. Paths are saved as
+//! absolute ones, and a relative path in the file begins at the file's directory.
 
 mod file;
 

@@ -1,4 +1,6 @@
 //! A stored object: its JSON as served, its metadata, and its decoded form.
+//!
+//! The decoded form is several times as large as the JSON, so it is made on demand, and dropped soon after (`history`).
 
 use std::{
     any::Any,

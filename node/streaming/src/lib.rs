@@ -4,6 +4,9 @@
 //! number; kubectl forwards ports through SPDY/3.1 inside a WebSocket; clients in Go also speak SPDY/3.1 directly. Here
 //! all of them become the same channels. The node's agent and the runtime serve them, each to its own clients.
 //! Not here: who may connect (the servers), and running programs (the runtime).
+//!
+//! For exec and attach, the agent ends these protocols itself, and calls the runtime's `Stream` instead of CRI's URLs. So with
+//! another CRI runtime, only port-forward works.
 
 mod channel; // Streams, independent of their transport.
 pub mod command_log;

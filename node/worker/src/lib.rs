@@ -3,7 +3,7 @@
 //! WebAssembly's sandbox is the first wall around a guest, and this process is the second. [`run_worker`] confines it, and
 //! then starts the containers that the runtime sends. The engine and the capabilities do not know where they run: a pod's
 //! network, host and log are messages to the runtime (`pod`). So the runtime resolves names, checks connections, sends
-//! outgoing HTTP requests, and keeps logs and records. `docs/concepts/decisions/workers.md` says how each of these crosses.
+//! outgoing HTTP requests, and keeps logs and records. `docs/concepts/decisions/workers.md` has the reasons.
 //!
 //! **Invariant:** a worker has only what the runtime passes to it: descriptors of code, directories and sockets, for the
 //! containers of its own group. It compiles nothing, and has no table of Services or policies. The exception is the

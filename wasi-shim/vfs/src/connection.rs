@@ -1,4 +1,7 @@
 //! One SQLite connection with its pager. All that calls SQLite here runs in a job.
+//!
+//! `changes()` and `total_changes()` are our own functions. That lets a pool reuse connections that have written, which saves
+//! parsing the schema for each request.
 
 use std::{
     sync::{

@@ -1,4 +1,4 @@
-//! SQLite on pages in the cluster's data store. `docs/concepts/decisions/sqlite-vfs.md` has the reasons.
+//! SQLite on pages in the cluster's data store. `docs/concepts/decisions/sqlite-pages.md` has the reasons.
 //!
 //! Invariants:
 //! - Transactions are strictly serializable, apart from [`Intent::SharedRead`]. Safety depends on the store's parent check,

@@ -4,6 +4,9 @@
 //! ReplicaSet does not count it. Once it is ready, it goes to the ReplicaSet, which then has a pod too many, and deletes one
 //! of the node that has most.
 //!
+//! An eviction would leave one replica for a while, and repeat for ever if the other node is full. A restart would make a new
+//! revision, and raising `spec.replicas` would fight autoscalers. A hard spread constraint would leave a pod pending on a single node.
+//!
 //! **Invariant:** no pod is deleted before its successor is ready elsewhere. If the extra pod fits nowhere, it stays
 //! pending, and nothing else happens.
 

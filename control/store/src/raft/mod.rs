@@ -7,7 +7,7 @@
 //!
 //! # Why the log is not in redb
 //!
-//! Both ways were measured (`cargo bench -p naru-store --bench raft_log`, results in docs/concepts/decisions/raft-log.md).
+//! Both ways were measured (`cargo bench -p naru-store --bench raft_log`).
 //! A log file costs one write and one `fdatasync` per batch. redb also flushes once, but copies all pages
 //! from the root to the leaf for each batch, and again when the log is purged. Both are equally fast on a
 //! disk with slow flushes. On a fast disk, log files take 3 to 30 times as many batches and less CPU. So the
@@ -24,7 +24,7 @@
 //! - A member with a stalled disk or a bad link sends its clients away, and deposes no leader (`illness`).
 //! - The key-value store and the data store are further groups on the same members (`secondary`, `data`).
 //! - A member with a damaged copy stops, and gets a fresh one (`healing`). The only voter rebuilds its files instead (`repair`).
-//! - The store gets streams to the other members, and knows neither TLS nor certificates (docs/concepts/decisions/members.md).
+//! - The store gets streams to the other members, and knows neither TLS nor certificates (docs/concepts/decisions/store.md).
 //!
 //! Specification: <https://raft.github.io/raft.pdf>
 

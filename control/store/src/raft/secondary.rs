@@ -3,6 +3,8 @@
 //!
 //! Such a group's leader copies the primary group's list of members. **Invariant:** only voters of the primary group become voters
 //! here, and they leave this group first, while they still run.
+//!
+//! By default, such a group's directory is inside the primary one's, so one rename replaces them all after `--force-new-cluster`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

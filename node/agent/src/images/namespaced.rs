@@ -1,4 +1,6 @@
 //! Keeps the images of a namespace from the pods of others, and removes the node's copies once the cluster has none.
+//!
+//! Admission cannot make this check, because only the node knows which names lead to its copy.
 
 use std::collections::HashSet;
 

@@ -7,6 +7,7 @@
 //!
 //! **Invariant:** unloading loses no request. Callers in this process hold an [`InUse`], which prevents it, or wait until it is
 //! over. The worker refuses while the container has any client. Other connections wait in the listeners.
+//! Idle connections are not closed for it: with HTTP/1.1, a request can cross the close, and its client cannot tell whether it has begun.
 //!
 //! Not here: whether the pod is ready, and its probes (the agent).
 

@@ -2,7 +2,9 @@
 //!
 //! Many requests share a socket, so that one system call moves all that are ready. A busy container gets a socket for each
 //! event loop of its worker: a lane. Heads arrive as they were sent, without the rules of any version of HTTP.
-//! docs/concepts/decisions/bridge.md says why this is not HTTP/1.1 or HTTP/2.
+//!
+//! Pooled HTTP/1.1 connections would cost each request a second client and server, four system calls, and a descriptor in both
+//! processes. gRPC and trailers would still need HTTP/2, which is slower here (docs/concepts/decisions/workers.md).
 
 pub(crate) mod channel; // Frames and flow control on one socket.
 mod client;

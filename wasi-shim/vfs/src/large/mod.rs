@@ -1,8 +1,10 @@
-//! Transactions of any size, for migrations, tasks and `naru db sql`. `docs/concepts/decisions/large-transactions.md` has the
+//! Transactions of any size, for migrations, tasks and `naru db sql`. `docs/concepts/decisions/sqlite-pages.md` has the
 //! reasons.
 //!
 //! Their pages, journals and temporary files are on the local disk. One that is neither small nor quick reserves the database,
 //! and is committed past the protocol, which learns of it as of another client's commit.
+//!
+//! Spilling into a draft of the store would send a page through Raft each time that SQLite rewrites it.
 
 mod committer; // Reserves, and uploads.
 mod page_file;

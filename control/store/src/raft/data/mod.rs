@@ -4,6 +4,9 @@
 //! **Invariants:** the file records its position in the transaction that changes its rows; the log is purged only up to the last
 //! sync; and a file gets its name when it is complete.
 //!
+//! Snapshots, restores, compaction and key rotation all turn a view into batches, and apply those to a `draft`, which one rename
+//! puts in place. Restored rows count as a snapshot, so no member can be built from the log alone.
+//!
 //! Not here: rows and batches (`crate::data`). Log, proposer, reads and elections are those of the other groups.
 
 mod backend; // The file under redb.

@@ -5,6 +5,10 @@
 //! 3. The member sets its files aside, and starts empty (`local_copy`).
 //! 4. Until it has applied the fence, it serves nothing, takes no part in elections, and follows no earlier leader.
 //!
+//! Removing the member and adding it again would not do: the three groups share one list of members, and a crash between those
+//! steps would look like `naru member rm`. A running server that finds damage restarts within its process, so nothing that it has
+//! read stays in use.
+//!
 //! **Invariant:** no file is moved or deleted before step 2. Not here: finding damage in files.
 
 pub mod commit_mark;

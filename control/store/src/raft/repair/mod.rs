@@ -3,6 +3,9 @@
 //! A start, `naru repair` and `naru doctor` share one examination. It finds a state that is readable, and the entries that the log
 //! has after it. All functions block.
 //!
+//! That state is the first one that the log continues without a hole: the current commit of `state.redb`, its other commit, or the
+//! empty state. A flipped bit is corrected only in the state's `pages`, since the log's checksums of 32 bits are too short for that.
+//!
 //! **Invariants:** a start repairs a group only if no acknowledged write can be missing, and no damaged file is deleted.
 //! Not here: replacing a copy from other members (`healing`).
 

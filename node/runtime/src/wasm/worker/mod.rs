@@ -7,6 +7,8 @@
 //!
 //! **Invariant:** all that a worker sends is hostile. It can name only its own containers, and a worker that breaks the
 //! protocol is killed. So is one that hangs.
+//!
+//! No guest runs in the runtime itself, even without seccomp. That would need a second implementation of every operation on a container.
 
 mod abandoned; // Requests that a worker may never record.
 mod container; // The runtime's side of a container.

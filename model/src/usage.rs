@@ -1,6 +1,6 @@
 //! Tenants' usage by the hour: the batches in which nodes hand over their counts, and the report of the API.
 //!
-//! docs/reference/usage.md describes the report. Programs rely on its fields.
+//! docs/reference/tenant-limits.md describes the report. Programs rely on its fields.
 
 use std::ops::AddAssign;
 

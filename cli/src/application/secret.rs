@@ -166,7 +166,7 @@ async fn list(api: &ApplicationApi, format: OutputFormat) -> anyhow::Result<()> 
     }
 }
 
-/// Prints the outcome of a change of the secrets `names`. docs/reference/secrets.md has the fields, on which programs rely.
+/// Prints the outcome of a change of the secrets `names`. docs/reference/deploying.md has the fields, on which programs rely.
 fn report(
     api: &ApplicationApi,
     state: ChangeState,

@@ -102,7 +102,7 @@ pub struct ProjectFile {
     pub max_replicas: Option<NonZeroU16>,
     /// A directory of SQLite migrations, or one .sql file.
     pub migrations: Option<String>,
-    /// A command that [runs before each new version](tasks.md), without a shell.
+    /// A command that [runs before each new version](deploying.md#tasks), without a shell.
     #[serde(deserialize_with = "command_line")]
     #[schemars(with = "Option<String>")]
     pub release: Option<Vec<String>>,
@@ -271,7 +271,7 @@ pub struct Limits {
     /// The largest request body of a public application, such as `10Mi`.
     #[serde(deserialize_with = "body_size")]
     pub body_size: Option<String>,
-    /// The rate of [each client](client-limits.md), such as `20/s`, `600/m` or `1000/h`.
+    /// The rate of [each client](gateways.md#limits-for-clients), such as `20/s`, `600/m` or `1000/h`.
     #[serde(deserialize_with = "rate")]
     pub requests_per_client: Option<String>,
     /// The requests in flight and WebSockets of each client.

@@ -1,7 +1,7 @@
 //! The key-value store over HTTP: `/apis/keyvalue.naru.dev/v1/namespaces/NAMESPACE/stores[/STORE/keys|values]`.
 //!
 //! The paths have the form of resources, so that RBAC and audit policies can name them. A key can be any text, so it is a query
-//! parameter. Values never reach the audit log. docs/reference/key-value-store.md lists the requests.
+//! parameter. Values never reach the audit log. docs/reference/storage.md lists the requests.
 
 use http::{Method, Response, StatusCode};
 use k8s_openapi::ByteString;

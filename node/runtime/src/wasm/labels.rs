@@ -1,4 +1,4 @@
-//! The labels `dev.naru.*` of a WebAssembly image, as docs/reference/image-labels.md defines them.
+//! The labels `dev.naru.*` of a WebAssembly image, as docs/reference/images.md defines them.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! A tenant that takes all that it can of a node's pools, at once. docs/reference/tenant-limits.md lists the pools.
+//! A tenant that takes all that it can of a node's pools, at once. docs/reference/tenant-limits.md lists the main ones.
 
 use std::{
     fs::{self, File},

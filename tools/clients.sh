@@ -18,6 +18,7 @@ pip_packages() { # directory, PACKAGE==VERSION...
   echo "$*" >"$dir/.version"
 }
 pip_packages python kubernetes==$python kopf==$operators
+pip_packages gunicorn gunicorn==27.0.1 flask==3.1.3
 pip_packages uvicorn uvicorn==0.58.0 websockets==17.4 starlette==1.11.2
 
 # Wheels for the Python projects of the tests, and the tools that build their interpreter: the tests install without a network.

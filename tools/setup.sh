@@ -218,6 +218,7 @@ declare_needs() {
         declare_needs bench-quick system
         need redis-server redis-server valkey-compat-redis
         need haproxy haproxy
+        need sqlite3 sqlite3 sqlite
         need etcd etcd-server etcd
         need containerd containerd
         ;;

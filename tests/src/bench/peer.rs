@@ -2,8 +2,9 @@
 
 use std::{
     env,
-    fs::{self, File},
+    fs::{self, File, Permissions},
     net::{SocketAddr, TcpListener, TcpStream},
+    os::unix::fs::PermissionsExt as _,
     path::Path,
     process::{Child, Command, Stdio},
     time::{Duration, Instant},
@@ -73,6 +74,42 @@ impl Peer {
         })
     }
 
+    /// An nginx that stores the body of a PUT request in [`Self::dir`], and serves that directory.
+    pub fn nginx_files() -> Self {
+        Self::nginx(|dir, address| {
+            // As root, its workers are another user.
+            fs::set_permissions(dir, Permissions::from_mode(0o777)).expect("the temp dir is ours");
+            format!(
+                "server {{ listen {address}; root {}; sendfile on; dav_methods PUT; client_max_body_size 0; }}",
+                dir.display()
+            )
+        })
+    }
+
+    /// gunicorn with `app:app` of the directory `project`, and one worker that keeps connections open. It works in `dir`.
+    pub fn gunicorn(project: &Path, dir: &Path) -> Self {
+        Self::start("bench", |_, address| {
+            let mut command = Command::new("python3");
+            command.args(["-m", "gunicorn", "--worker-class=gthread", "--bind", &address.to_string()]);
+            command.arg("--pythonpath").arg(project).arg("app:app");
+            command.current_dir(dir).env("PYTHONPATH", tools_dir().join("gunicorn"));
+            command
+        })
+    }
+
+    /// Node.js with a script that takes its port as an argument. Its output goes to a file.
+    pub fn node(script: &Path) -> Self {
+        Self::start("bench", |dir, address| {
+            let mut command = Command::new("sh");
+            command
+                .args(["-c", r#"exec node "$0" "$1" >output"#])
+                .arg(script)
+                .arg(address.port().to_string());
+            command.current_dir(dir);
+            command
+        })
+    }
+
     /// An nginx as a reverse proxy, which keeps its connections to `backend`. With an `identity`, it serves HTTPS.
     pub fn nginx_proxy(backend: SocketAddr, identity: Option<&rcgen::CertifiedKey<rcgen::KeyPair>>) -> Self {
         Self::nginx(|dir, address| {
@@ -108,6 +145,10 @@ impl Peer {
 
     pub fn pid(&self) -> u32 {
         self.process.id()
+    }
+
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
     }
 
     /// The server's root, over plain HTTP.

@@ -1,7 +1,7 @@
 //! The version that an application had at a commit of its repository.
 //!
-//! A version has the commit at which it was built. A member of several keeps its version while later commits leave it as it is,
-//! and [`record`] lists those.
+//! A version has the commit at which it was built. A member of several keeps its version while later commits leave it as it is, so
+//! [`record`] lists each commit at which the members were deployed. That list outlasts the history of versions.
 
 use serde_json::json;
 
@@ -9,13 +9,11 @@ use crate::{Application, VersionRecord, manifest::annotation, names::COMMITS};
 
 const MAX_COMMITS: usize = 100;
 
-/// The value for the annotation [`COMMITS`], if the serving version is that of `commit` without saying so yet.
+/// The value for the annotation [`COMMITS`], unless that says already that the serving version is the one of `commit`.
 pub fn record(application: &Application, commit: &str) -> Option<String> {
     let number = application.status.as_ref()?.version?;
     let mut known = recorded(application);
-    let is_known =
-        application.serving()?.commit.as_deref() == Some(commit) || known.contains(&(commit.into(), number));
-    if is_known || !is_hash(commit) {
+    if known.contains(&(commit.into(), number)) || !is_hash(commit) {
         return None;
     }
     known.retain(|(other, _)| other != commit);
@@ -38,26 +36,17 @@ pub fn version_at<'a>(application: &'a Application, commit: &str) -> Option<&'a 
     good.rfind(|record| record.version == found.version)
 }
 
-/// Whether the member `application` was added after `others` were deployed at `commit`. False if its history is too short to tell.
+/// Whether `application` became a member after one of `others` was deployed at `commit`. False if its list is too old to tell.
 pub fn is_added_after(application: &Application, commit: &str, others: &[&Application]) -> bool {
-    let (history, kept) = (history(application), recorded(application));
-    let built = history.iter().filter_map(|record| record.version.commit.as_ref());
-    let mut commits = built.chain(kept.iter().map(|(other, _)| other));
-    let is_whole =
-        history.iter().zip(1..).all(|(record, number)| record.number == number) && kept.len() < MAX_COMMITS;
-    // A rollback repeats a version at a later time.
-    let first_time = |other: &Application| {
-        let version = &version_at(other, commit)?.version;
-        self::history(other).iter().find(|record| record.version == *version)?.time.clone()
+    let own = recorded(application);
+    let is_before = |other: &&Application| {
+        let theirs = recorded(other);
+        let end = theirs.iter().position(|(listed, _)| is_same(commit, listed));
+        end.is_some_and(|end| {
+            theirs[..=end].iter().all(|(earlier, _)| own.iter().all(|(listed, _)| listed != earlier))
+        })
     };
-    let deployed = others.iter().filter_map(|other| first_time(other)).max();
-    is_whole
-        && !commits.any(|other| is_same(commit, other))
-        && deployed.is_some_and(|deployed| application.metadata.creation_timestamp >= Some(deployed))
-}
-
-fn history(application: &Application) -> &[VersionRecord] {
-    application.status.as_ref().map_or(&[], |status| &status.history)
+    own.len() < MAX_COMMITS && version_at(application, commit).is_none() && others.iter().any(is_before)
 }
 
 fn is_same(commit: &str, recorded: &str) -> bool {
@@ -90,7 +79,7 @@ mod tests {
         ];
         let history = history.map(|(number, state, commit)| json!({ "number": number, "state": state, "version": { "commit": commit } }));
         let mut web: Application = typed(json!({ "status": { "version": 1, "history": history } }));
-        assert_eq!([record(&web, "aaaa111"), record(&web, "bbbb222-dirty")], [None, None]);
+        assert_eq!(record(&web, "bbbb222-dirty"), None);
         web.metadata.annotations = Some([(COMMITS.into(), record(&web, "bbbb222").unwrap())].into());
         assert_eq!(record(&web, "bbbb222"), None);
         let numbers = ["aaaa", "bbbb222ffff", "cccc333", "dddd444", "aaab"]
@@ -99,24 +88,22 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_newer_than_a_commit_only_if_its_whole_history_is() {
-        let member = |day: u8, history: &[(i64, &str, &str)]| -> Application {
-            let time = |number: i64| format!("2027-01-{:02}T00:00:00Z", i64::from(day) + 4 * (number - 1));
-            let history = history.iter().map(|(number, state, commit)| {
-                json!({ "number": number, "state": state, "time": time(*number), "version": { "commit": commit } })
-            });
-            let status = json!({ "history": Vec::from_iter(history) });
-            typed(json!({ "metadata": { "creationTimestamp": time(1) }, "status": status }))
+    fn a_member_is_newer_than_a_commit_if_all_its_commits_are() {
+        let member = |commits: &str| -> Application {
+            let list = json!(Vec::from_iter(commits.split_whitespace().map(|commit| (commit, 1))));
+            typed(json!({ "metadata": { "annotations": { COMMITS: list.to_string() } } }))
         };
-        let web = member(2, &[(1, "Good", "aaaa"), (2, "Good", "bbbb"), (3, "Good", "aaaa")]);
+        let web = member("aaaa bbbb cccc dddd");
         for (mail, commit, expected) in [
-            (member(6, &[(1, "Good", "bbbb")]), "aaaa", true),
-            (member(6, &[(1, "Good", "bbbb")]), "cccc", false),
-            (member(1, &[(1, "Good", "bbbb")]), "aaaa", false),
-            (member(2, &[(1, "Failed", "aaaa")]), "aaaa", false),
-            (member(2, &[(2, "Good", "bbbb")]), "aaaa", false),
+            ("cccc dddd", "bbbb", true),
+            ("cccc eeee", "bbbb", true),
+            ("", "bbbb", true),
+            ("cccc", "eeee", false),
+            ("bbbb cccc", "bbbb", false),
+            // The deployment of that commit has failed before it came to this member.
+            ("aaaa cccc", "bbbb", false),
         ] {
-            assert_eq!(is_added_after(&mail, commit, &[&web]), expected, "{}", json!(mail));
+            assert_eq!(is_added_after(&member(mail), commit, &[&web]), expected, "{mail}");
         }
     }
 }

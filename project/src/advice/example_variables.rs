@@ -72,7 +72,7 @@ fn find_in(tree: &Tree, read: fn(&Code) -> Vec<String>) -> anyhow::Result<Vec<Ex
     Ok(needed.map(|name| ExampleVariable { name: name.to_owned(), example: example.into() }).collect())
 }
 
-fn may_be_needed(name: &str) -> bool {
+pub(super) fn may_be_needed(name: &str) -> bool {
     let is_for_build = BUILD_PREFIXES.iter().any(|prefix| name.starts_with(*prefix));
     !name.is_empty() && name.chars().all(is_in_word) && !is_for_build && !UNNEEDED.contains(&name)
 }

@@ -8,12 +8,12 @@ use std::{
 
 use regex::Regex;
 
-use super::{bundle_code::without_texts, env_reads};
+use super::{bundle_code::without_texts, env_reads, example_variables::may_be_needed};
 
 /// The last words in the names of bindings.
 const DATABASE_WORDS: [&str; 3] = ["D1", "DATABASE", "DB"];
 const STORE_WORDS: [&str; 3] = ["BUCKET", "KV", "R2"];
-const SECRET_WORDS: [&str; 6] = ["KEY", "PASS", "PASSWORD", "SALT", "SECRET", "TOKEN"];
+const SECRET_WORDS: [&str; 8] = ["KEY", "PASS", "PASSWORD", "SALT", "SECRET", "TOKEN", "USER", "USERNAME"];
 
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct UndeclaredName {
@@ -26,6 +26,7 @@ enum Kind {
     Database,
     /// A key-value store or a bucket.
     Store,
+    /// Or another variable that its type requires.
     Secret,
 }
 
@@ -46,7 +47,9 @@ impl UndeclaredName {
                 _ if uses.has_default => continue,
                 (None | Some(Type::Optional), _) if is_named(&DATABASE_WORDS) => Kind::Database,
                 (None | Some(Type::Optional), _) if is_named(&STORE_WORDS) => Kind::Store,
-                _ if is_named(&SECRET_WORDS) && (uses.is_demanded || !uses.is_tested) => Kind::Secret,
+                _ if uses.is_tested && !uses.is_demanded => continue,
+                (Some(Type::Text), _) if is_constant(name) && may_be_needed(name) => Kind::Secret,
+                _ if is_named(&SECRET_WORDS) => Kind::Secret,
                 _ => continue,
             };
             found.entry(name).or_insert(kind);
@@ -138,7 +141,7 @@ mod tests {
     use super::{Kind::*, *};
 
     const TYPES: &str = "interface Env {\n\tmain: D1Database;\n\tMY_DB: D1Database;\n\tFILES?: R2Bucket;\n}
-        type Bindings = { POSTS: KVNamespace, S3_BUCKET: string, MAIL_KEY?: string }";
+        type Bindings = { POSTS: KVNamespace, S3_BUCKET: string, MAIL_KEY?: string, OWNER: string, PORT: string }";
 
     fn check(cases: &[(&str, Option<(&str, Kind)>)]) {
         for (code, expected) in cases {
@@ -186,7 +189,7 @@ mod tests {
             ("open(env.POSTS)", Some(("POSTS", Store))),
             ("drizzle(env.MY_DB, env.FILES)", None),
             ("if (!env.FILES) {\n  throw new Error();\n}\nenv.FILES.put(a)", Some(("FILES", Store))),
-            ("use(env.S3_BUCKET, env.DB_NAME, env.REDIS_DB || 0)", None),
+            ("use(env.S3_BUCKET && a, env.DB_NAME, env.REDIS_DB || 0)", None),
         ]);
         assert_eq!(UndeclaredName::find("drizzle(env.DB)", "", "use(env.OTHER)"), []);
     }
@@ -206,7 +209,9 @@ mod tests {
             ("sign(env.JWT_SECRET ?? random())", None),
             ("const { JWT_SECRET = \"a\" } = env;\nsign(JWT_SECRET)", None),
             ("all = { key: env.JWT_SECRET };\nall.key && sign(all.key)", None),
-            ("send(env.MAIL_KEY, env.KEY_COUNT)", None),
+            ("send(env.MAIL_KEY, env.KEY_COUNT, env.PORT)", None),
+            ("check(header, env.USERNAME)", Some(("USERNAME", Secret))),
+            ("check(header, env.OWNER)", Some(("OWNER", Secret))),
         ]);
     }
 }

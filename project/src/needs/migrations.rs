@@ -60,7 +60,8 @@ pub fn read(path: &Path, project: Option<&Plan>) -> anyhow::Result<BTreeMap<Stri
         }
     };
     let remedy = if path.join(DRIZZLE_JOURNAL).is_file() {
-        "restore those that its meta/_journal.json lists, or delete its directory `meta` and run `drizzle-kit generate`"
+        "restore those that its meta/_journal.json lists, or delete its directory `meta` and run `drizzle-kit generate`, which was \
+         `generate:sqlite` before version 0.21"
     } else {
         "add the migrations, or name their directory"
     };

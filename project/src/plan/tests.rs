@@ -155,6 +155,7 @@ fn a_saved_plan_is_the_same_plan() {
         (&[FLASK, own("build.base = 'python:3'")], "python-linux"),
         (&GO, "go"),
         (&[HANDLER, own(all)], "javascript"),
+        (&[("_worker.js", HANDLER.1)], "javascript"),
         (&[HANDLER, own("build.intl = false")], "javascript"),
         (&[("wrangler.toml", "main = 'a.js'\nvars.A = 'a'\ntriggers.crons = ['0 3 * * *']")], "javascript"),
         (&[("wrangler.toml", "assets.directory = 'web'")], "javascript"),

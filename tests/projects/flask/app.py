@@ -1,4 +1,5 @@
 import hashlib
+import importlib
 import io
 import os
 import sys
@@ -8,6 +9,10 @@ import urllib.request
 from flask import Flask, Response, make_response, render_template, request, session, url_for
 from spin_sdk.wit.imports import fermyon_spin_sqlite_2_0_0 as sqlite
 from werkzeug.datastructures import FileStorage
+
+# Flask-Login imports the first, and with it `pdb`.
+for name in ["flask.testing", "doctest", "pydoc"]:
+    importlib.import_module(name)
 
 app = Flask(__name__)
 app.secret_key = os.environ["SECRET_KEY"]

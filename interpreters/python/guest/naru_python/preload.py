@@ -17,10 +17,8 @@ MODULES = """
     unicodedata urllib.parse urllib.request uuid zipfile _strptime
 """.split()
 
-# These need a terminal, a display or a compiler.
-UNUSABLE = (
-    "__pycache__ _pyrepl config-3.* curses ensurepip idlelib pydoc_data site-packages tkinter turtle* venv".split()
-)
+# These need a terminal, a display or a compiler. `_pyrepl` stays, because `pdb` and `pydoc` import it.
+UNUSABLE = "__pycache__ config-3.* curses ensurepip idlelib pydoc_data site-packages tkinter turtle* venv".split()
 
 
 def import_modules():

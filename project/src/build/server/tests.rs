@@ -94,6 +94,11 @@ fn the_server_itself_becomes_the_first_process() {
             json!({ "prestart": "b", "start": "npm run build && pnpm a", "build": "c", "a": "nodemon a.js" }),
             "b && exec env node a.js",
         ),
+        (
+            json!({ "dev": "nodemon src/a.js --exec babel-node --ignore db.json" }),
+            "exec env babel-node src/a.js",
+        ),
+        (json!({ "dev": "nodemon --inspect a.js" }), "exec env node server.js"),
         (json!({ "start": "sh -c 'a && b'" }), "sh -c 'a && b'"),
     ] {
         let package = json!({ "scripts": scripts }).to_string();

@@ -11,7 +11,7 @@ use crate::{
     tree::{has_extension, read_text},
 };
 
-const STEMS: [&str; 6] = ["src/index", "src/worker", "index", "worker", "src/app", "src/server"];
+const STEMS: [&str; 7] = ["src/index", "src/worker", "index", "worker", "src/app", "src/server", "_worker"];
 const EXTENSIONS: [&str; 6] = ["ts", "tsx", "mts", "js", "jsx", "mjs"];
 /// The texts of which a module with a handler has one.
 pub const SIGNS: [&str; 4] =

@@ -127,9 +127,12 @@ impl Node {
             return Some(Origin::file(file).decides(command.into()));
         }
         let main = self.package["main"].as_str().map(|path| Origin::key(MANIFEST, "main").decides(path));
-        let usual = USUAL_ENTRIES.map(|path| Origin::file(path).decides(path));
-        let entry = main.into_iter().chain(usual).find(|path| exists(path.value))?;
-        Some(entry.map(|path| format!("node {}", shell_word(path))))
+        let run = |entry: Decided<&str>| entry.map(|path| format!("node {}", shell_word(path)));
+        let watched = self.package["scripts"]["dev"].as_str().and_then(without_nodemon);
+        let usual = USUAL_ENTRIES.into_iter().find(|path| exists(path));
+        (main.filter(|path| exists(path.value)).map(run))
+            .or_else(|| Some(Origin::key(MANIFEST, "scripts.dev").decides(watched?)))
+            .or_else(|| usual.map(|path| run(Origin::file(path).decides(path))))
     }
 
     /// The commands of a script, with those of the scripts that it calls: the image may lack the package manager, and that
@@ -145,10 +148,24 @@ impl Node {
             {
                 self.steps(called, depth + 1)
             }
-            // After a crash, nodemon would wait for a change, and the container would never be restarted.
-            ["nodemon", file] if file.ends_with("js") => vec![format!("node {file}")],
-            _ => vec![step.to_owned()],
+            _ => vec![without_nodemon(step).unwrap_or_else(|| step.to_owned())],
         };
         steps.flat_map(expand).collect()
     }
+}
+
+/// The command that nodemon would run, if that is known. After a crash, nodemon would wait for a change, and the container would
+/// never be restarted.
+fn without_nodemon(command: &str) -> Option<String> {
+    let (mut words, mut runner, mut file) =
+        (command.strip_prefix("nodemon ")?.split_whitespace(), "node", None);
+    while let Some(word) = words.next() {
+        match word {
+            "--exec" | "-x" => runner = words.next().filter(|name| matches!(*name, "node" | "babel-node"))?,
+            "--delay" | "--ext" | "-e" | "--ignore" | "-i" | "--watch" | "-w" => _ = words.next(),
+            _ if file.is_none() && word.ends_with("js") && !word.starts_with('-') => file = Some(word),
+            _ => return None,
+        }
+    }
+    Some(format!("{runner} {}", file?))
 }

@@ -4,10 +4,11 @@ use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::{bail, ensure};
 use naru_application::{VersionState, names::RUNTIME_CONFIG_KEY};
+use naru_health::versions::pinned_image;
 use naru_project::{check_database_variables, check_variables_are_read, claim_variables, variable};
 use serde_json::json;
 
-use super::{api::ApplicationApi, history::pinned_image, progress::Goal, rollout, unkept_files};
+use super::{api::ApplicationApi, progress::Goal, rollout, unkept_files};
 use crate::{
     args::{EnvArgs, EnvCommand, OutputFormat},
     output,

@@ -29,6 +29,7 @@ pub mod pod_traffic;
 pub mod registry;
 mod removed_nodes;
 pub mod resource_metrics;
+mod statuses; // Judges all applications.
 mod telemetry; // Merges what nodes have recorded.
 #[cfg(test)]
 mod testing;

@@ -69,7 +69,7 @@ fn judge_application(objects: &NamespaceObjects, application: &Application, find
         };
         undecided.extend(hidden.iter().copied().map(id));
         undecided.extend(row.may_exit_again.then(|| id(ApplicationFailing)));
-        if row.requests == 0 && row.traffic_percent > 0 && row.state != "stopped" {
+        if row.requests == 0 && !row.has_good_requests && row.traffic_percent > 0 && row.state != "stopped" {
             undecided.insert(id(RequestsFailing));
         }
         let track = if row.is_canary() { "its canary: " } else { "" };

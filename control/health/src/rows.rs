@@ -15,16 +15,17 @@ use naru_model::{
     Object as _,
     pod::{is_active, is_ready, node_name},
     selector::matches_api,
-    telemetry::workload_name,
+    telemetry::{DURATION_BOUNDS, workload_name},
 };
 use serde::Serialize;
 
 use super::{
     claim, history,
     objects::NamespaceObjects,
+    problem::Problem,
     restarts, rollout,
-    traffic::{mostly_failed, p95_seconds},
-    warnings,
+    traffic::{failing_since, mostly_failed, p95_seconds},
+    version_traffic, warnings,
 };
 
 /// One row of the table, and one item of `-o json`.
@@ -39,7 +40,12 @@ pub struct TrackStatus {
     pub version: Option<i64>,
     /// The reason for the state, if that is a bad one.
     pub problem: Option<String>,
-    /// Whether that reason is the share of failed requests.
+    /// A time since which that problem, or else that of the rollout, has lasted. It may have begun earlier.
+    pub problem_since: Option<Timestamp>,
+    /// Whether the latest requests of the track have mostly succeeded, whichever version has served them.
+    #[serde(skip)]
+    pub(crate) has_good_requests: bool,
+    /// Whether the problem is the share of failed requests.
     #[serde(skip)]
     pub(crate) fails_requests: bool,
     /// The reason for which the spec is not in place, such as a version that has failed.
@@ -60,11 +66,15 @@ pub struct TrackStatus {
     #[serde(skip)]
     pub(crate) may_exit_again: bool,
     pub traffic_percent: i32,
-    /// Within the two minutes of the telemetry's list, as are the next two.
+    /// The time from which the track's requests count as this version's.
+    pub counted_since: Option<Timestamp>,
+    /// The version's requests within the two minutes of the telemetry's list. The next two are about the same requests.
     pub requests: u64,
     pub errors: u64,
     /// The upper bound of the 95th percentile's bucket.
     pub p95_seconds: Option<f64>,
+    /// Whether the percentile is above the highest bound, which `p95_seconds` has then.
+    pub is_p95_longer: bool,
     /// The WebSockets that its handlers have open now.
     pub websockets: u64,
     pub image: String,
@@ -84,6 +94,18 @@ impl TrackStatus {
 
     pub fn is_canary(&self) -> bool {
         self.track == Track::Canary.as_str()
+    }
+
+    /// The reasons of those `problems` of its application that the row lacks, such as those of queues. A canary has none.
+    pub fn other_problems<'a>(&'a self, problems: &'a [Problem]) -> impl Iterator<Item = &'a String> {
+        let own = [&self.problem, &self.rollout_problem, &self.certificate_problem].into_iter().flatten();
+        let own = own.chain(&self.warnings).chain(&self.data_notes);
+        let is_other = move |Problem { id, reason }: &&Problem| {
+            (id.namespace.as_ref(), id.application.as_ref()) == (Some(&self.namespace), Some(&self.name))
+                && !self.is_canary()
+                && own.clone().all(|note| note != reason)
+        };
+        problems.iter().filter(is_other).map(|problem| &problem.reason)
     }
 }
 
@@ -118,9 +140,11 @@ pub(crate) fn rows_of(objects: &NamespaceObjects, application: &Application) -> 
     let name = ApplicationName { namespace: application.namespace().into(), name: application.name().into() };
     let status = application.status.clone().unwrap_or_default();
     let canary_percent = status.canary_percent.unwrap_or(0);
-    let row = |track, version, traffic_percent| {
-        let pods =
-            deployment(objects, &name, track).map(|deployment| observe(objects, &name, track, deployment));
+    let row = |track, version: Option<i64>, traffic_percent| {
+        let pods = deployment(objects, &name, track).map(|deployment| {
+            let since = version.and_then(|number| version_traffic::took_over_at(&status, number, deployment));
+            observe(objects, &name, track, deployment, since)
+        });
         TrackStatus {
             version,
             traffic_percent,
@@ -150,6 +174,12 @@ pub(crate) fn rows_of(objects: &NamespaceObjects, application: &Application) -> 
         stable.state = if stable.ready_replicas > 0 { "degraded" } else { "failing" };
         stable.problem = Some(unavailable.message.clone());
     }
+    if stable.problem.is_some() || stable.rollout_problem.is_some() {
+        let unready = status.condition(READY).filter(|ready| ready.status != "True");
+        let is_about_spec = stable.problem.is_none() || unavailable.is_some();
+        let since = unready.filter(|_| is_about_spec).map(|ready| ready.last_transition_time.0);
+        stable.problem_since = stable.problem_since.or(since);
+    }
     let certificate = status.condition(CERTIFICATE_READY).filter(|ready| ready.status != "True");
     stable.certificate_problem = certificate.map(|ready| ready.message.clone());
     let has_canary = deployment(objects, &name, Track::Canary).is_some();
@@ -158,11 +188,13 @@ pub(crate) fn rows_of(objects: &NamespaceObjects, application: &Application) -> 
     if objects.is_suspended {
         for row in &mut rows {
             (row.state, row.problem, row.rollout_problem) = ("suspended", None, None);
+            row.problem_since = None;
         }
     } else if application.spec.stopped || super::claim::stopped_for(objects, &name).is_some() {
         let is_stopped = status.condition(READY).is_some_and(|ready| ready.reason == STOPPED);
         for row in &mut rows {
             (row.state, row.problem) = (if is_stopped { "stopped" } else { "stopping" }, None);
+            row.problem_since = None;
         }
     }
     rows
@@ -174,11 +206,14 @@ fn observe(
     name: &ApplicationName,
     track: Track,
     deployment: &Deployment,
+    took_over_at: Option<Timestamp>,
 ) -> TrackStatus {
     let replicas = deployment.spec.replicas.unwrap_or(1);
     let workload = Some(workload_name("Deployment", deployment.name()));
     let traffic = objects.telemetry.items.iter().find(|traffic| traffic.metadata.name == workload);
-    let intervals = traffic.map(|traffic| traffic.intervals.as_slice()).unwrap_or_default();
+    let of_track = traffic.map(|traffic| traffic.intervals.as_slice()).unwrap_or_default();
+    let first = took_over_at.map(|time| version_traffic::first_interval(of_track, time, objects.read_at));
+    let intervals = &of_track[of_track.partition_point(|interval| Some(interval.start) < first)..];
     let is_own =
         |pod: &&Pod| matches_api(&deployment.spec.selector, pod.metadata.labels.as_ref()) && is_active(pod);
     let pods: Vec<_> = objects.pods.iter().filter(is_own).collect();
@@ -218,9 +253,15 @@ fn observe(
     let mut warnings =
         warnings::recent(&objects.warnings, &name.name, &pods, claim::find(objects, name), objects.read_at);
     warnings.extend(restarts::out_of_memory(&pods, objects.read_at));
+    let since = if fails_requests { failing_since(intervals) } else { unready_since(&pods) };
+    let (p95, longest) = (p95_seconds(intervals), DURATION_BOUNDS[DURATION_BOUNDS.len() - 1]);
     TrackStatus {
+        problem_since: since.filter(|_| problem.is_some()).map(|time| time.min(objects.read_at)),
         problem,
         fails_requests,
+        has_good_requests: of_track.iter().any(|interval| interval.requests > 0)
+            && mostly_failed(of_track).is_none(),
+        counted_since: first.and_then(|second| Timestamp::from_second(second).ok()),
         may_exit_again: pods.iter().any(|pod| restarts::may_exit_again(pod, objects.read_at)),
         restarts: pods.iter().copied().map(restarts::count).sum(),
         warnings,
@@ -228,11 +269,23 @@ fn observe(
         replicas,
         requests: intervals.iter().map(|interval| interval.requests).sum(),
         errors: intervals.iter().map(|interval| interval.errors).sum(),
-        p95_seconds: p95_seconds(intervals),
+        p95_seconds: p95.map(|seconds| seconds.min(longest)),
+        is_p95_longer: p95.is_some_and(f64::is_infinite),
         websockets: traffic.map_or(0, |traffic| traffic.websockets),
         image: image.unwrap_or_default(),
         ..TrackStatus::new(name, track, state)
     }
+}
+
+/// The earliest time since which one of the pods has not been ready.
+fn unready_since(pods: &[&Pod]) -> Option<Timestamp> {
+    let since = |pod: &&Pod| {
+        let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        let ready = conditions.find(|condition| condition.type_ == "Ready");
+        let time = ready.and_then(|ready| ready.last_transition_time.as_ref());
+        Some(time.or(pod.metadata.creation_timestamp.as_ref())?.0)
+    };
+    pods.iter().filter(|pod| !is_ready(pod)).filter_map(since).min()
 }
 
 fn serves_with_old_secrets(pod: &Pod, deployment: &Deployment, now: Timestamp) -> bool {

@@ -1,7 +1,8 @@
 //! The recent requests of workloads, as their nodes report them.
 
+use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use naru_model::telemetry::{DURATION_BOUNDS, Interval, Workload};
+use naru_model::telemetry::{DURATION_BOUNDS, INTERVAL_SECONDS, Interval, Workload};
 use serde::Deserialize;
 
 /// The fewest of the latest requests by which health is judged, if there are that many.
@@ -48,15 +49,25 @@ pub fn mostly_failed(intervals: &[Interval]) -> Option<(u64, u64)> {
     (errors * 2 > requests).then_some((errors, requests))
 }
 
-/// The upper bound of the bucket with the 95th percentile of the durations. The last bound also stands for longer ones.
-/// `None` without requests.
+/// The end of the first interval since which most requests of each have failed.
+pub fn failing_since(intervals: &[Interval]) -> Option<Timestamp> {
+    let with_requests = intervals.iter().filter(|interval| interval.requests > 0);
+    let is_bad = |interval: &&Interval| interval.errors * 2 > interval.requests;
+    let last_good = with_requests.clone().filter(|one| !is_bad(one)).map(|interval| interval.start).max();
+    let first =
+        with_requests.map(|interval| interval.start).filter(|start| Some(*start) > last_good).min()?;
+    Timestamp::from_second(first + INTERVAL_SECONDS).ok()
+}
+
+/// The upper bound of the bucket with the 95th percentile of the durations, which is infinite for the last. `None` without
+/// requests.
 pub fn p95_seconds(intervals: &[Interval]) -> Option<f64> {
     let total: u64 = intervals.iter().flat_map(|interval| &interval.durations).sum();
     let up_to = |bucket: usize| {
         intervals.iter().flat_map(|interval| interval.durations.iter().take(bucket + 1)).sum::<u64>()
     };
     let bucket = (0..DURATION_BOUNDS.len()).find(|bucket| up_to(*bucket) * 100 >= total * 95);
-    (total > 0).then(|| DURATION_BOUNDS[bucket.unwrap_or(DURATION_BOUNDS.len() - 1)])
+    (total > 0).then(|| bucket.map_or(f64::INFINITY, |bucket| DURATION_BOUNDS[bucket]))
 }
 
 #[cfg(test)]
@@ -69,6 +80,8 @@ mod tests {
         assert_eq!(p95_seconds(&[]), None);
         assert_eq!(p95_seconds(&[interval(&[95]), interval(&[0, 0, 5])]), Some(DURATION_BOUNDS[0]));
         assert_eq!(p95_seconds(&[interval(&[94]), interval(&[0, 0, 6])]), Some(DURATION_BOUNDS[2]));
+        let slow = [[0; DURATION_BOUNDS.len()].as_slice(), &[1]].concat();
+        assert_eq!(p95_seconds(&[interval(&slow)]), Some(f64::INFINITY));
     }
 
     #[test]
@@ -78,5 +91,8 @@ mod tests {
         assert_eq!(mostly_failed(&[interval(0, 0, 900), interval(5, 9, 10)]), Some((9, 10)));
         assert_eq!(mostly_failed(&[interval(0, 900, 900), interval(5, 0, 10)]), None);
         assert_eq!(mostly_failed(&[interval(0, 0, 20), interval(5, 1, 1)]), None);
+        let since =
+            failing_since(&[interval(0, 9, 9), interval(5, 0, 9), interval(20, 9, 9), interval(40, 9, 9)]);
+        assert_eq!(since.map(Timestamp::as_second), Some(25));
     }
 }

@@ -384,6 +384,7 @@ impl ControlPlane {
         .map_err(|error| StartError::Tls(error.to_string()))?
         .with_backup(settings.backup.clone())
         .with_snapshots_in(settings.snapshots.as_ref().map(|schedule| schedule.destination.clone()))
+        .with_snapshot_finder(ClusterObjects::stored_snapshots)
         .with_backup_peers(backup_peers)
         .with_key_value(key_value.clone())
         .with_data(data.clone())

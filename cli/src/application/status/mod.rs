@@ -9,7 +9,7 @@ mod snapshots;
 mod tasks;
 
 use naru_application::names::ApplicationName;
-use naru_health::{Problem, TrackStatus};
+use naru_health::TrackStatus;
 use naru_model::{Object as _, telemetry::LIST_SECONDS};
 use serde_json::json;
 
@@ -123,7 +123,11 @@ fn cells(report: &StatusReport, row: &TrackStatus) -> [String; 10] {
         row.restarts.to_string(),
         row.requests.to_string(),
         row.errors.to_string(),
-        row.p95_seconds.map_or("-".into(), latency),
+        format!(
+            "{}{}",
+            if row.is_p95_longer { ">" } else { "" },
+            row.p95_seconds.map_or("-".into(), latency)
+        ),
         output::printable(row.url.as_deref().unwrap_or("-"), &[]),
     ]
 }
@@ -140,12 +144,6 @@ fn notes(report: &StatusReport, row: &TrackStatus) -> Vec<String> {
     let plural = if row.websockets == 1 { "" } else { "s" };
     let websockets = (row.websockets > 0).then(|| format!("{} open WebSocket{plural}", row.websockets));
     let notes = problems.chain(&row.warnings).chain(&row.data_notes).chain(&websockets);
-    // The problems of queues, for example, are in no row.
-    let further = report.problems.iter().filter(|Problem { id, reason }| {
-        (id.namespace.as_ref(), id.application.as_ref()) == (Some(&row.namespace), Some(&row.name))
-            && !row.is_canary()
-            && notes.clone().all(|note| note != reason)
-    });
-    let notes = notes.clone().chain(further.map(|problem| &problem.reason));
+    let notes = notes.chain(row.other_problems(&report.problems));
     notes.map(|note| format!("{}: {note}", title(report, row))).collect()
 }

@@ -33,6 +33,7 @@ use super::{
     seats::RequestSeats,
     snapshot,
     state::ServerState,
+    status::{self, StatusPath},
     telemetry, traffic_metrics, volume_backups, volumes,
 };
 
@@ -263,6 +264,9 @@ async fn route(mut exchange: Exchange<'_>) -> Result<Response<Body>, ApiError> {
             }
         }
         ("naru", Some("v1"), Some(rest)) => {
+            if let Some(path) = StatusPath::parse(rest) {
+                return status::handle(exchange, path).boxed().await;
+            }
             if let Some(path) = rest.strip_prefix("namespaces/") {
                 if let Some((namespace, name)) = path.split_once("/applications/") {
                     return deployments::handle(exchange, namespace, name).boxed().await;

@@ -54,6 +54,7 @@ mod select;
 mod slis; // Metrics of health checks.
 mod snapshot;
 mod state;
+mod status; // The results of `naru status` and `naru history`.
 mod storage_drivers; // Controllers call drivers on nodes.
 mod streams; // exec, attach, portforward.
 mod telemetry; // The records of workloads.

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     aggregation::Aggregator, deadline, document_cache::Documents, metrics::Metrics,
-    open_requests::OpenRequests, request_memory::RequestMemory, slis::Indicators,
+    open_requests::OpenRequests, request_memory::RequestMemory, slis::Indicators, status::SnapshotFinder,
     storage_drivers::NodeStorageDrivers, zpages::ProcessInfo,
 };
 use crate::{
@@ -42,6 +42,7 @@ pub struct ServerState {
     pub(super) images: Arc<ImageLibrary>,
     /// The files that a cluster snapshot includes besides the objects.
     pub(super) backup: BackupSources,
+    pub(super) snapshot_finder: Option<SnapshotFinder>,
     pub(super) key_value: Option<KeyValue>,
     pub(super) data: Option<Data>,
     pub(super) deployer: Option<Arc<Deployer>>,
@@ -96,6 +97,7 @@ impl ServerState {
             authenticator,
             images,
             backup: BackupSources::default(),
+            snapshot_finder: None,
             key_value: None,
             data: None,
             deployer: None,
@@ -134,6 +136,12 @@ impl ServerState {
     pub fn with_snapshots_in(mut self, destination: Option<SnapshotDestination>) -> Self {
         self.volumes.destination = destination;
         self
+    }
+
+    /// Serves the newest scheduled snapshots.
+    #[must_use]
+    pub fn with_snapshot_finder(self, finder: SnapshotFinder) -> Self {
+        Self { snapshot_finder: Some(finder), ..self }
     }
 
     /// Sets the access to the backups in other members' directories.

@@ -5,16 +5,13 @@ use std::{collections::HashMap, sync::Arc};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use naru_access::auth::revocation::is_tenant_stopped;
-use naru_application::{
-    Application,
-    names::{ApplicationName, Track},
+use naru_application::names::{ApplicationName, Track};
+use naru_health::{
+    Findings, NamespaceObjects, WorkloadList, WorkloadTraffic, namespace_findings,
+    stored::{application_objects, decode},
 };
-use naru_health::{Findings, NamespaceObjects, WorkloadList, WorkloadTraffic, namespace_findings};
-use naru_model::{
-    Object,
-    telemetry::{Workload, workload_name},
-};
-use naru_store::{Entry, IndexBucket, Scope, Snapshot};
+use naru_model::telemetry::{Workload, workload_name};
+use naru_store::{Entry, Scope, Snapshot};
 
 pub fn findings(
     snapshot: &Snapshot,
@@ -35,14 +32,12 @@ pub fn findings(
             workloads.remove(&(name.namespace.clone(), workload_name("Deployment", &name.name_of(track))))
         });
         let items = traffic.map(WorkloadTraffic::from).collect();
+        let objects = application_objects(snapshot, &name);
         findings.append(namespace_findings(&NamespaceObjects {
-            applications: Vec::from_iter(decode::<Application>(&entry)),
-            deployments: objects_of(snapshot, "deployments.apps", &name),
-            pods: objects_of(snapshot, "pods", &name).into_iter().map(without_output).collect(),
-            claims: objects_of(snapshot, "persistentvolumeclaims", &name),
+            pods: objects.pods.into_iter().map(without_output).collect(),
             telemetry: WorkloadList { items, unreachable_nodes: unreachable_nodes.to_vec() },
             read_at: now,
-            ..NamespaceObjects::default()
+            ..objects
         }));
     }
     for entry in snapshot.range(&Scope::all("queues.naru.dev"), None).filter(is_active) {
@@ -50,19 +45,6 @@ pub fn findings(
         findings.append(namespace_findings(&NamespaceObjects { queues, ..NamespaceObjects::default() }));
     }
     findings
-}
-
-fn objects_of<T: Object>(snapshot: &Snapshot, resource: &str, name: &ApplicationName) -> Vec<T> {
-    snapshot
-        .range_in(&Scope::namespace(resource, &name.namespace), None, IndexBucket::for_labels(&name.labels()))
-        .filter(|entry| ApplicationName::in_labels(&entry.meta.labels) == Some(name.name.as_str()))
-        .filter_map(|entry| decode(&entry))
-        .collect()
-}
-
-/// Bypasses the store's cache, which would otherwise keep all idle objects decoded.
-fn decode<T: Object>(entry: &Entry) -> Option<T> {
-    serde_json::from_slice(&entry.plain_json()).ok()
 }
 
 /// Removes the last lines of failed containers. They may have secrets, and the webhook is often another company's.

@@ -4,9 +4,9 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use naru_health::{AlertLedger, Findings, Problem, member_findings, network_findings, node_findings};
 use naru_model::Object as _;
-use naru_store::MemberStatus;
+use naru_store::{MemberStatus, Store};
 
-use super::config_maps::{LEDGER, LEDGER_KEY, MEMBER_PROBLEMS, MEMBER_SNAPSHOTS, NAMESPACE};
+use super::config_maps::{self, LEDGER, LEDGER_KEY, MEMBER_PROBLEMS, MEMBER_SNAPSHOTS, NAMESPACE};
 use crate::snapshots::{BucketStatus, NewestSnapshot};
 
 /// The objects by which the leader and `naru status` judge the cluster.
@@ -44,6 +44,13 @@ impl ClusterObjects {
             published.filter_map(|text| serde_json::from_str(text).ok()).chain(in_bucket).collect();
         snapshots.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.time));
         snapshots
+    }
+
+    /// The [`Self::snapshots`] that this member's store knows of.
+    pub(crate) fn stored_snapshots(store: &Store) -> Vec<NewestSnapshot> {
+        let view = store.snapshot();
+        let config_maps = Self::CONFIG_MAPS.iter().filter_map(|name| config_maps::get(&view, name)).collect();
+        Self { nodes: Vec::new(), members: store.members(), config_maps }.snapshots()
     }
 
     /// The leader's alerts. `None` without a webhook.

@@ -11,12 +11,10 @@ use naru_backup::{corrected_time, time_until_due};
 use naru_clock::ClockHistory;
 use naru_health::{
     AlertName::{BackupAtRisk, BackupFailing},
-    Problem,
+    NewestSnapshot, Problem, SnapshotPlace,
 };
 use naru_store::Revision;
 use serde::{Deserialize, Serialize};
-
-use super::newest::{NewestSnapshot, SnapshotPlace};
 
 /// The time for which other members leave an upload to a member that has gone silent.
 pub const LEASE: Duration = Duration::from_mins(1);

@@ -3,7 +3,6 @@
 mod bucket;
 mod bucket_status; // The members' shared state. Pure.
 mod directory;
-mod newest; // The snapshots that `naru status` names.
 mod volumes; // The backups of applications' volumes.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
@@ -15,6 +14,7 @@ use naru_apiserver::api::ServerState;
 pub use naru_backup::SnapshotDestination;
 use naru_controllers::{Event, Recorder};
 use naru_health::{AlertName, Problem};
+pub use naru_health::{NewestSnapshot, SnapshotPlace};
 use naru_tasks::{BackoffSchedule, Supervisor};
 use parking_lot::Mutex;
 use prometheus_client::{
@@ -30,7 +30,6 @@ use tokio::time::Instant;
 use bucket::BucketSnapshots;
 pub use bucket_status::BucketStatus;
 use directory::DirectorySnapshots;
-pub use newest::{NewestSnapshot, SnapshotPlace};
 use volumes::VolumeSchedule;
 
 /// The longest sleep, so that a clock that is set or a suspended host delays no snapshot for long.

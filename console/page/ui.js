@@ -12,6 +12,7 @@ function clean(child) {
   return Array.isArray(child) ? child.map(clean) : child;
 }
 
+/** @type {(strings: TemplateStringsArray, ...values: unknown[]) => unknown} */
 export const html = htm.bind((type, props, ...children) => {
   if (typeof props?.title === 'string') props.title = printable(props.title);
   return h(type, props, ...children.map(clean));

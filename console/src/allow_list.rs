@@ -4,14 +4,19 @@
 //! does more than read: `exec`, `attach`, `portforward` and `proxy`. The one exception is a node's statistics.
 
 /// `*` is a name.
-const CLUSTER_PATHS: [&str; 7] = [
+const CLUSTER_PATHS: [&str; 12] = [
     "/version",
     "/api/v1/namespaces",
     "/api/v1/nodes",
     "/api/v1/nodes/*/proxy/stats/summary",
     "/apis/metrics.k8s.io/v1beta1/nodes",
+    "/apis/telemetry.naru.dev/v1alpha1/namespaces/*/usage",
     "/naru/v1/images",
     "/naru/v1/members",
+    "/naru/v1/namespaces/*/history/*",
+    "/naru/v1/namespaces/*/status",
+    "/naru/v1/status",
+    "/naru/v1/status/snapshots",
 ];
 
 /// Paths below an API group, and below each of its namespaces. `*` is a name.
@@ -21,7 +26,7 @@ const NAMESPACED_PATHS: [(&str, &[&str]); 8] = [
     ("/apis/batch/v1/", &["cronjobs", "jobs"]),
     ("/apis/gateway.networking.k8s.io/v1/", &["gateways", "httproutes"]),
     ("/apis/metrics.k8s.io/v1beta1/", &["pods"]),
-    ("/apis/naru.dev/v1alpha1/", &["applications", "queues"]),
+    ("/apis/naru.dev/v1alpha1/", &["queues"]),
     ("/apis/networking.k8s.io/v1/", &["ingresses"]),
     (
         "/apis/telemetry.naru.dev/v1alpha1/",
@@ -68,7 +73,7 @@ mod tests {
             "/api/v1/namespaces",
             "/api/v1/namespaces/shop/pods/web-0/log",
             "/apis/batch/v1/cronjobs",
-            "/apis/naru.dev/v1alpha1/namespaces/shop/applications",
+            "/naru/v1/namespaces/shop/history/web",
             "/apis/naru.dev/v1alpha1/queues",
             "/apis/telemetry.naru.dev/v1alpha1/namespaces/shop/workloads/deployment.web/requests",
         ] {
@@ -92,6 +97,7 @@ mod tests {
             "/api/v1/nodes/amber:22/proxy/stats/summary",
             "/naru/v1/members/amber",
             "/naru/v1/snapshot",
+            "/naru/v1/namespaces/shop/applications/web",
             "/apis/data.naru.dev/v1alpha1/namespaces/shop/queues",
             "//example.com/api/v1/pods",
         ] {

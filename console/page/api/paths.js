@@ -6,6 +6,7 @@ export const APPS = '/apis/apps/v1';
 export const BATCH = '/apis/batch/v1';
 export const GATEWAY = '/apis/gateway.networking.k8s.io/v1';
 export const METRICS = '/apis/metrics.k8s.io/v1beta1';
+export const NARU = '/naru/v1';
 export const NETWORKING = '/apis/networking.k8s.io/v1';
 export const TELEMETRY = '/apis/telemetry.naru.dev/v1alpha1';
 export const IMAGES = '/naru/v1/images';

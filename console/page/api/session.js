@@ -3,6 +3,7 @@
 // A session is `{ signIn, isSignedIn, error, server, namespace, seesAllNamespaces }`, where `signIn` is `link` or `token`.
 
 import { isLoopback } from '../model/addresses.js';
+import { grantOf } from '../model/applications.js';
 import { request, setToken } from './client.js';
 
 /** In `localStorage`, so that further tabs work. It is worthless once `naru console` has exited. */
@@ -45,7 +46,7 @@ export async function signInWithToken(token) {
   if (!/^[!-~]+$/.test(token)) return signOut('token', new Error('a token has only letters, digits and punctuation'));
   setToken(token);
   sessionStorage.setItem(TOKEN_KEY, token);
-  return withRights({ signIn: 'token', namespace: serviceAccountNamespace(token) ?? 'default' });
+  return withRights({ signIn: 'token', namespace: homeNamespace(token) ?? 'default' });
 }
 
 export function signOut(signIn, error) {
@@ -61,10 +62,10 @@ async function withRights(session) {
 }
 
 /** Only a hint for where to start. The token is not verified here. */
-function serviceAccountNamespace(token) {
+function homeNamespace(token) {
   try {
     const claims = JSON.parse(atob(token.split('.')[1].replaceAll('-', '+').replaceAll('_', '/')));
-    return /^system:serviceaccount:([^:]+):/.exec(claims.sub)?.[1];
+    return grantOf(claims.sub)?.namespace ?? /^system:serviceaccount:([^:]+):/.exec(claims.sub)?.[1];
   } catch {
     return undefined;
   }

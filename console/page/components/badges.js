@@ -10,9 +10,15 @@ export const Status = ({ tone, label }) => html`<span class="status ${tone}">${l
 
 export const WorkloadStatus = ({ workload }) => html`<${Status} ...${STATES[workload.state]} />`;
 
+const ENGINE_RUNTIMES = new Map([['wasmtime', 'wasm'], ['workerd', 'workerd'], ['linux', 'linux']]);
+
+const runtimeTag = (runtime) => html`<span class="tag ${runtime}">${runtime === 'linux' ? 'Linux' : runtime}</span>`;
+
+const ImageRuntimes = ({ workload }) => useRuntimes(workload).map(runtimeTag);
+
 export function Runtimes({ workload }) {
-  const runtimes = useRuntimes(workload);
-  return runtimes.map((runtime) => html`<span class="tag ${runtime}">${runtime === 'wasm' ? 'wasm' : 'Linux'}</span>`);
+  const runtime = ENGINE_RUNTIMES.get(workload.application?.engine);
+  return runtime ? runtimeTag(runtime) : html`<${ImageRuntimes} workload=${workload} />`;
 }
 
 export const Images = ({ images }) => html`<span title=${images.join(', ')}>${images.map((image) => shortImage(image)).join(', ')}</span>`;

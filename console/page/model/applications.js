@@ -1,108 +1,68 @@
-// Applications: their health, their history, and the row that stands for their Deployments.
+// The rows of applications. Their states, reasons and figures are those of `naru status`, which the API serves.
 
 import { applicationAddress } from './addresses.js';
-import { shortCommit, shortImage } from './format.js';
-import { condition, identity } from './objects.js';
-import { differingKeys } from './rollouts.js';
-import { firstLine } from './text.js';
+import { keyOf } from './collections.js';
+import { workloadId } from './objects.js';
+import { summarize } from './traffic.js';
+import { newWorkload } from './workloads.js';
 
-/** The reasons of the condition `Ready` that need attention (`model/application/src/status.rs`). */
-const FAILURE_REASONS = ['VersionFailed', 'SecretsFailed', 'Refused', 'WriteFailed'];
-/** The names of a version's other fields, as in `naru history`. */
-const FIELDS = new Map([
-  ['args', 'arguments'],
-  ['memory', 'memory limit'],
-  ['cpu', 'CPU limit'],
-  ['requestTimeout', 'request timeout'],
-  ['program', 'kind of program'],
-  ['port', 'port'],
-  ['healthPath', 'health path'],
-  ['firstRequest', 'first request'],
-  ['migrations', 'migrations'],
-  ['release', 'release command'],
-  ['keyValueStores', 'key-value stores'],
-  ['sendTo', 'queues to send to'],
-  ['podTemplatePatch', 'pod template'],
-]);
+const time = (text) => (text ? Date.parse(text) : undefined);
 
-/** The values of variables are not kept, as they may be secret. */
-export function toApplication(application) {
-  const { spec = {}, status = {} } = application;
-  const unmet = (type) => [condition(application, type)].find((found) => found && found.status !== 'True');
-  const history = (status.history ?? []).map(({ number, time, author, state, failedRequests, message, version }, index, all) => ({
-    number,
-    createdAt: Date.parse(time),
-    author: author && authorName(author),
-    commit: version.commit && shortCommit(version.commit),
-    image: version.image,
-    state: failedRequests ? 'Failing' : state,
-    message,
-    changes: index > 0 ? changes(all[index - 1].version, version) : [],
-  }));
+/** The name of the track's Deployment in the telemetry API. */
+export const trackId = (name, track) => workloadId('Deployment', track === 'canary' ? `${name}-canary` : name);
+
+/** Joins one item of the API's list with the track's Deployment and its record of traffic. Both may be undefined. */
+export function applicationRow(status, deployment, record, end) {
+  const { namespace, name, track } = status;
+  const isCanary = track === 'canary';
+  const id = isCanary ? trackId(name, track) : workloadId('Application', name);
+  const address = applicationAddress(status.url, status.isPublic);
+  const countedSince = time(status.countedSince) ?? 0;
+  const problems = [status.rolloutProblem, status.certificateProblem, ...status.otherProblems, ...status.warnings];
   return {
-    ...identity(application),
-    image: spec.image ?? '',
-    address: applicationAddress(status.url, (spec.expose ?? 'Public') === 'Public'),
-    version: status.version,
-    desiredVersion: status.desiredVersion,
-    canaryVersion: status.canaryVersion,
-    canaryPercent: status.canaryPercent,
-    notReady: unmet('Ready'),
-    certificateProblem: unmet('CertificateReady')?.message,
-    history: history.reverse(),
+    ...newWorkload(namespace, 'Application', isCanary ? `${name} (canary)` : name),
+    ...{ id, key: keyOf(namespace, id), telemetryId: trackId(name, track) },
+    application: { ...status, isCanary, countedSince, createdAt: time(status.createdAt) ?? 0 },
+    state: status.state,
+    reason: status.problem ?? undefined,
+    since: time(status.problemSince),
+    notes: problems.filter(Boolean),
+    ready: status.readyReplicas,
+    desired: status.replicas,
+    controller: deployment?.controller,
+    pods: deployment?.pods ?? [],
+    services: deployment?.services ?? [],
+    containers: deployment?.containers ?? (status.image ? [{ name: 'main', image: status.image }] : []),
+    addresses: address ? [address] : (deployment?.addresses ?? []),
+    traffic: record && versionTraffic(status, { ...record, intervals: intervalsSince(record.intervals, countedSince) }, end),
   };
 }
 
-/** The name that `naru access grant` was given, for the service accounts that it creates. */
-export function authorName(user) {
-  const [, who] = /^system:serviceaccount:naru-access:(.+)\.[^.]+$/.exec(user) ?? [];
-  return who?.replace('.at.', '@') ?? user;
+export const intervalsSince = (intervals, millis = 0) => intervals.filter(({ start }) => start * 1000 >= millis);
+
+/** The `{ requests, errors, errorShare, p95 }` of a track's version. */
+export const versionFigures = ({ requests, errors, p95Seconds, isP95Longer }) => ({
+  requests,
+  errors,
+  errorShare: requests > 0 ? errors / requests : null,
+  p95: isP95Longer ? Infinity : p95Seconds,
+});
+
+const versionTraffic = (status, record, end) => ({ ...record, ...summarize(record.intervals, end), ...versionFigures(status) });
+
+/** The rows of the application's stable version and canary. */
+export const tracksOf = ({ namespace, application }, rows) =>
+  rows.filter((row) => row.namespace === namespace && row.application?.name === application.name);
+
+/** The other applications of the namespace that were last deployed at the same commit, as the members of a project are. */
+export function otherMembers({ namespace, application }, rows) {
+  const hash = (commit) => commit?.replace(/-dirty$/, '');
+  const isMember = (other) => !other.isCanary && other.name !== application.name && hash(other.commit) === hash(application.commit);
+  return application.commit ? rows.filter((row) => row.namespace === namespace && row.application && isMember(row.application)) : [];
 }
 
-function changes(before, after) {
-  const describeVariable = (name) => {
-    if (!Object.hasOwn(before.env ?? {}, name)) return `added ${name}`;
-    return `${Object.hasOwn(after.env ?? {}, name) ? 'changed' : 'removed'} ${name}`;
-  };
-  const fields = differingKeys({ ...before, ...before.limits }, { ...after, ...after.limits });
-  const found = [
-    ...(fields.includes('image') ? [`image ${shortImage(after.image)}`] : []),
-    ...differingKeys(before.env, after.env).sort().map(describeVariable),
-    ...[...FIELDS].filter(([field]) => fields.includes(field)).map(([, label]) => label),
-  ];
-  return found.length === 0 && fields.includes('restartedAt') ? ['restarted'] : found;
-}
-
-/**
- * Returns `{ state, reason, notes }` by the rules of `naru status`. `notes` are problems that leave the state alone, such
- * as a failed version while the last good one serves. Each argument may be undefined.
- */
-export function applicationHealth(application, stable, canary) {
-  const { notReady, version, certificateProblem } = application ?? {};
-  const failure = FAILURE_REASONS.includes(notReady?.reason) ? describeFailure(application) : undefined;
-  const isBad = (track) => ['failing', 'degraded'].includes(track?.state);
-  const canaryProblem = isBad(canary) ? `Canary: ${canary.reason}` : undefined;
-  const result = (state, reason) => {
-    const problems = [failure, canaryProblem, certificateProblem && `Certificate: ${firstLine(certificateProblem)}`];
-    return { state, reason, notes: problems.filter((problem) => problem && problem !== reason) };
-  };
-  if (failure && version === undefined) return result('failing', failure);
-  if (isBad(stable)) return result(stable.state, stable.reason);
-  if (failure && notReady.reason !== 'VersionFailed') return result('degraded', failure);
-  if (canaryProblem) return result('degraded', canaryProblem);
-  return stable ? result(stable.state, stable.reason) : result('starting', notReady?.message ?? 'Waiting for pods');
-}
-
-function describeFailure({ notReady, version, desiredVersion, history }) {
-  const record = notReady.reason === 'VersionFailed' && history.find(({ number }) => number === desiredVersion);
-  if (!record) return firstLine(notReady.message);
-  const rest = version === undefined ? '' : `, so version ${version} stays`;
-  return `Version ${record.number} did not start${rest}: ${firstLine(record.message ?? notReady.message)}`;
-}
-
-/** The `{ tone, label }` of a version in the history. */
-export function versionStatus({ version, canaryVersion, canaryPercent = 0 }, { number, state }) {
-  if (number === version) return { tone: 'good', label: 'Serving' };
-  if (number === canaryVersion) return { tone: 'accent', label: `Canary, ${canaryPercent}%` };
-  return { tone: { Failed: 'bad', Failing: 'bad', Starting: 'busy' }[state] ?? 'quiet', label: state === 'Canary' ? 'Withdrawn' : state };
+/** The `{ who, namespace }` that `naru access grant` was given, if the user is one of the accounts that it creates. */
+export function grantOf(user) {
+  const [, who, namespace] = /^system:serviceaccount:naru-access:(.+)\.([^.]+)$/.exec(user) ?? [];
+  return who ? { who: who.replace('.at.', '@'), namespace } : undefined;
 }

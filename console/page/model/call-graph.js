@@ -78,7 +78,7 @@ export function buildCallGraph(workloads, isWanted, limit, queues = []) {
     }
   }
   // Nodes do not count deliveries by queue, so these edges have no numbers.
-  for (const workload of active.filter(({ kind }) => kind === 'Application')) {
+  for (const workload of active.filter(({ kind, application }) => kind === 'Application' && !application?.isCanary)) {
     for (const { uid, name, backlog } of applicationQueues(workload, queues).queues) {
       connect({ key: `queue ${uid}`, kind: 'queue', name, detail: `${workload.name} · ${backlog} waiting` }, workloadNode(workload), {});
     }

@@ -1,11 +1,14 @@
 // Numbers and times for people. A missing value is a dash.
 
+import { DURATION_BOUNDS } from './traffic.js';
+
 const NONE = '–';
 /** The hexadecimal digits that are shown of a digest or a commit. */
 const SHORT_DIGITS = 12;
 const whole = new Intl.NumberFormat('en');
 const compact = new Intl.NumberFormat('en', { notation: 'compact', maximumSignificantDigits: 3 });
 const clockTime = new Intl.DateTimeFormat('en', { timeStyle: 'medium', hourCycle: 'h23' });
+const dayOfYear = new Intl.DateTimeFormat('en', { dateStyle: 'medium' });
 
 const optional = (format) => (value) => (value == null ? NONE : format(value));
 const round = (value) => (value >= 100 ? Math.round(value) : Number(value.toPrecision(value >= 1 ? 3 : 2)));
@@ -26,6 +29,9 @@ export const seconds = optional((value) => {
   return value < 1 ? `${round(value * 1e3)} ms` : `${round(value)} s`;
 });
 
+/** A percentile of durations. Histograms do not tell apart those above their last bound. */
+export const latency = (value) => (value > DURATION_BOUNDS.at(-1) ? `> ${seconds(DURATION_BOUNDS.at(-1))}` : seconds(value));
+
 export const micros = optional((value) => seconds(value / 1e6));
 
 export const bytes = optional((value) => {
@@ -36,6 +42,10 @@ export const bytes = optional((value) => {
 export const cores = optional((value) => (value > 0 && value < 1 ? `${round(value * 1000)}m` : `${round(value)}`));
 
 export const clock = (millis) => clockTime.format(millis);
+
+export const dateAndClock = (millis) => `${dayOfYear.format(millis)}, ${clock(millis)}`;
+
+export const capitalized = (word) => word.charAt(0).toUpperCase() + word.slice(1);
 
 export const preciseClock = (millis) => `${clock(millis)}.${String(Math.floor(millis % 1000)).padStart(3, '0')}`;
 

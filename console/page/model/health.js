@@ -1,17 +1,22 @@
-// The state of a workload, and one sentence about why it is not ready.
+// The state of a pod, and of a workload that is no application, with one sentence about why it is not ready. No command judges
+// those. The states of applications come from the API (`control/health`).
 
 import { firstLine } from './text.js';
-import { mostlyFailed } from './traffic.js';
 
 /** States in the order in which they need attention. `group` is the filter that shows them. */
 export const STATES = {
   failing: { label: 'Failing', tone: 'bad', group: 'problem' },
   degraded: { label: 'Degraded', tone: 'warn', group: 'problem' },
   starting: { label: 'Starting', tone: 'busy', group: 'problem' },
+  running: { label: 'Running', tone: 'good', group: 'awake' },
   ready: { label: 'Ready', tone: 'good', group: 'awake' },
   awake: { label: 'Awake', tone: 'good', group: 'awake' },
+  idle: { label: 'Idle', tone: 'sleep', group: 'asleep' },
   asleep: { label: 'Asleep', tone: 'sleep', group: 'asleep' },
   scheduled: { label: 'Scheduled', tone: 'sleep', group: 'asleep' },
+  stopping: { label: 'Stopping', tone: 'busy', group: 'stopped' },
+  suspended: { label: 'Suspended', tone: 'quiet', group: 'stopped' },
+  deleted: { label: 'Deleted', tone: 'quiet', group: 'stopped' },
   stopped: { label: 'Stopped', tone: 'quiet', group: 'stopped' },
   completed: { label: 'Completed', tone: 'quiet', group: 'stopped' },
   gone: { label: 'No pods', tone: 'quiet', group: 'stopped' },
@@ -104,11 +109,3 @@ export function workloadHealth({ controller, pods }, warnings) {
 }
 
 const creationWarning = (warning) => (warning?.reason === 'FailedCreate' ? warning.message : undefined);
-
-/** A workload whose requests mostly fail is failing, however ready its pods are. */
-export function withFailedRequests(workload) {
-  const failed = !['failing', 'completed'].includes(workload.state) && mostlyFailed(workload.traffic?.intervals ?? []);
-  if (!failed) return workload;
-  const reason = workload.state === 'degraded' ? workload.reason : `${failed.errors} of its last ${failed.requests} requests have failed`;
-  return { ...workload, state: 'failing', reason };
-}

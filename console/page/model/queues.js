@@ -22,7 +22,8 @@ export function toQueue(queue) {
 }
 
 /** Returns `{ queues, schedules }` of an application, with the names of its `naru.toml` (`model/application/src/queue`). */
-export function applicationQueues({ namespace, name }, all) {
+export function applicationQueues({ namespace, name: title, application }, all) {
+  const name = application?.name ?? title;
   const own = all
     .filter((queue) => queue.namespace === namespace && queue.name.startsWith(`${name}.`))
     .map((queue) => ({ ...queue, name: queue.name.slice(name.length + 1) }))

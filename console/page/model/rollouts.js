@@ -54,6 +54,6 @@ function changes(before, after) {
 
 const variables = ({ env = [] }) => Object.fromEntries(env.map((variable) => [variable.name, variable]));
 
-export function differingKeys(one = {}, other = {}) {
+function differingKeys(one = {}, other = {}) {
   return Object.keys({ ...one, ...other }).filter((key) => JSON.stringify(one[key]) !== JSON.stringify(other[key]));
 }

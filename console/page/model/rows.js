@@ -1,66 +1,42 @@
-// The rows of the list and the nodes of the map. An application stands for its Deployments, and a CronJob for its Jobs.
+// The rows of the list and the nodes of the map. An application's tracks stand for its Deployments, and a CronJob for its Jobs.
 
-import { applicationHealth } from './applications.js';
+import { applicationRow, trackId } from './applications.js';
 import { append, keyOf } from './collections.js';
-import { withFailedRequests } from './health.js';
-import { workloadId } from './objects.js';
 import { summarize } from './traffic.js';
 import { absentWorkload, newWorkload } from './workloads.js';
 
 const MANAGED_BY = 'app.kubernetes.io/managed-by';
-const INSTANCE = 'app.kubernetes.io/instance';
 
 /**
- * Returns `{ rows, byKey }` for the result of `buildWorkloads`. `byKey` also has the workloads that are `parts` of a row.
- * Workloads of which only telemetry is left have no row, unless `seesPods` is false and so nothing else is known.
+ * Returns `{ rows, byKey }` for the result of `buildWorkloads`. `byKey` also has the Jobs of CronJobs. Without `statuses`, the
+ * items of `naru status`, applications appear as Deployments. Workloads of which only telemetry is left have no row, unless
+ * `seesPods` is false and so nothing else is known.
  */
-export function buildRows({ workloads, applications, cronJobs, seesPods }, telemetry) {
+export function buildRows({ workloads, cronJobs, seesPods }, telemetry, statuses) {
   const byKey = new Map();
   for (const [key, workload] of workloads) {
-    if (workload.state !== 'gone') byKey.set(key, withFailedRequests({ ...workload, traffic: telemetry?.byKey.get(key) }));
+    if (workload.state !== 'gone' && !(statuses && isTrack(workload))) byKey.set(key, { ...workload, traffic: telemetry?.byKey.get(key) });
   }
   const jobs = new Map();
   for (const workload of byKey.values()) if (workload.kind === 'Job') append(jobs, workload.controller?.ownerUid, workload);
-  const groups = [
-    ...applicationRows(applications, byKey),
-    ...cronJobs.map((cronJob) => cronJobRow(cronJob, jobs.get(cronJob.uid) ?? [])),
-  ];
+  const groups = cronJobs.map((cronJob) => cronJobRow(cronJob, jobs.get(cronJob.uid) ?? []));
   const parts = new Set(groups.flatMap((group) => group.parts));
   for (const group of groups) byKey.set(group.key, { ...group, traffic: totalTraffic(group.parts, telemetry?.end) });
+  for (const status of statuses ?? []) {
+    const key = keyOf(status.namespace, trackId(status.name, status.track));
+    const deployment = [workloads.get(key)].find((found) => found && isTrack(found));
+    const row = applicationRow(status, deployment, telemetry?.byKey.get(key), telemetry?.end);
+    byKey.set(row.key, row);
+  }
   for (const [key, traffic] of seesPods ? [] : (telemetry?.byKey ?? [])) {
     if (!byKey.has(key)) byKey.set(key, { ...absentWorkload(traffic.metadata.namespace, traffic.metadata.name), traffic });
   }
   return { rows: [...byKey.values()].filter((workload) => !parts.has(workload)), byKey };
 }
 
-const applicationName = ({ labels }) => (labels[MANAGED_BY] === 'naru-deploy' ? labels[INSTANCE] : undefined);
-
-/** Labels also identify the applications of a user who may not list the kind. */
-function applicationRows(applications, workloads) {
-  const found = new Map(applications.map((application) => [keyOf(application.namespace, application.name), application]));
-  const labelled = [...workloads.values()].filter(
-    (workload) => workload.kind === 'Deployment' && applicationName(workload) === workload.name,
-  );
-  const all = [...applications, ...labelled.filter(({ namespace, name }) => !found.has(keyOf(namespace, name)))];
-  return all.map(({ namespace, name }) => {
-    const application = found.get(keyOf(namespace, name));
-    const [stable, canary] = [name, `${name}-canary`]
-      .map((track) => workloads.get(keyOf(namespace, workloadId('Deployment', track))))
-      .map((workload) => (workload && applicationName(workload) === name ? workload : undefined));
-    const parts = [stable, canary].filter(Boolean);
-    const { controller, pods = [], ready = 0, desired = 0, addresses = [] } = stable ?? {};
-    return {
-      ...newWorkload(namespace, 'Application', name),
-      ...applicationHealth(application, stable, canary),
-      ...{ application, parts, controller, pods, ready, desired },
-      telemetryId: stable?.id,
-      containers: stable?.containers ?? [{ name: 'main', image: application.image }],
-      services: parts.flatMap((part) => part.services),
-      addresses: application?.address ? [application.address] : addresses,
-      canary: canary && { workload: canary, version: application?.canaryVersion, percent: application?.canaryPercent },
-    };
-  });
-}
+/** Whether it is an application's Deployment, or the pods that a deleted one has left. */
+const isTrack = ({ kind, labels, controller }) =>
+  kind === 'Deployment' && labels[MANAGED_BY] === 'naru-deploy' && (!controller || Boolean(controller.ownerUid));
 
 /** Its pods, logs and health are those of its latest run. */
 function cronJobRow(cronJob, jobs) {

@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 
-import { authorName, toApplication } from './applications.js';
+import { grantOf, otherMembers } from './applications.js';
 import { toController, toCronJob } from './objects.js';
 import { buildRows } from './rows.js';
 import { buildWorkloads } from './workloads.js';
@@ -11,59 +11,40 @@ const OWN_LABELS = { 'app.kubernetes.io/managed-by': 'naru-deploy', 'app.kuberne
 
 const deployment = (name, labels = OWN_LABELS) =>
   toController('Deployment')({
-    metadata: metadata(name),
+    metadata: metadata(name, { ownerReferences: [{ controller: true, uid: 'web' }] }),
     spec: { replicas: 1, template: { metadata: { labels } } },
     status: { readyReplicas: 1 },
   });
-const application = (status, spec) => toApplication({ metadata: metadata('web'), spec, status });
-const unmet = (type, reason) => ({ type, status: 'False', reason, message: 'text' });
+const status = (fields) => ({ namespace: 'shop', name: 'web', track: 'stable', state: 'running', warnings: [], otherProblems: [], ...fields });
 
 /** `traffic` has the `[errors, requests]` of each interval, oldest first, by the name of a Deployment. */
-function rows({ controllers = [deployment('web')], traffic = {}, ...others }) {
+function rows({ controllers = [deployment('web')], traffic = {}, statuses, ...others }) {
   const built = buildWorkloads({ controllers, pods: [], services: [], ingresses: [], gateways: [], httpRoutes: [], warnings: [] });
   const record = ([name, counts]) => {
     const intervals = counts.map(([errors, requests], index) => ({ start: index * 5, errors, requests }));
     return [`shop/deployment.${name}`, { metadata: metadata(`deployment.${name}`), intervals, calls: [], routes: [] }];
   };
   const telemetry = { end: 100, byKey: new Map(Object.entries(traffic).map(record)) };
-  return buildRows({ ...built, applications: [], cronJobs: [], seesPods: true, ...others }, telemetry).rows;
+  return buildRows({ ...built, cronJobs: [], seesPods: true, ...others }, telemetry, statuses).rows;
 }
 
 const check = (objects, ...expected) =>
   assert.deepEqual(rows(objects).map(({ id, state, reason, notes }) => [id, state, reason, ...notes].filter(Boolean).join(' | ')), expected);
 
-test('an application is one row with its canary, also where the kind cannot be listed', () => {
-  const objects = { controllers: ['web', 'web-canary'].map((name) => deployment(name)), traffic: { web: [[0, 9]], 'web-canary': [[0, 1]] } };
-  check(objects, 'application.web | ready');
-  const [web, ...others] = rows({ ...objects, applications: [application({ canaryVersion: 4, canaryPercent: 10 })] });
-  assert.deepEqual([others, web.canary.version, web.canary.percent, web.traffic.requests], [[], 4, 10, 10]);
-  assert.equal(web.telemetryId, 'deployment.web');
+test('each track has the state that the API gives it, whatever its pods and requests say', () => {
+  const statuses = [status({ state: 'stopped' }), status({ track: 'canary', state: 'failing', problem: 'why', warnings: ['note'] })];
+  const objects = { controllers: ['web', 'web-canary'].map((name) => deployment(name)), traffic: { web: [[9, 9]] } };
+  check({ ...objects, statuses }, 'application.web | stopped', 'deployment.web-canary | failing | why | note');
+  check(objects, 'deployment.web | ready', 'deployment.web-canary | ready');
 });
 
 test("another's Deployment of the same name is not the application's", () => {
-  const applications = [application({ conditions: [unmet('Ready', 'Refused')] })];
-  check({ controllers: [deployment('web', {})], applications }, 'deployment.web | ready', 'application.web | failing | text');
+  check({ controllers: [deployment('web', {})], statuses: [status()] }, 'deployment.web | ready', 'application.web | running');
 });
 
-test('the latest requests decide about health', () => {
-  check({ traffic: { web: [[0, 900], [9, 10]] } }, 'application.web | failing | 9 of its last 10 requests have failed');
-  check({ traffic: { web: [[900, 900], [0, 10]] } }, 'application.web | ready');
-  check({ traffic: { web: [[0, 20], [1, 1]] } }, 'application.web | ready');
-  check(
-    { controllers: ['web', 'web-canary'].map((name) => deployment(name)), traffic: { web: [[0, 90]], 'web-canary': [[10, 10]] } },
-    'application.web | degraded | Canary: 10 of its last 10 requests have failed',
-  );
-});
-
-test('a failed version and a failed certificate leave the state alone', () => {
-  const history = [{ number: 2, message: 'it exited', version: {} }];
-  const conditions = [unmet('Ready', 'VersionFailed'), unmet('CertificateReady', 'CertificateFailed')];
-  check(
-    { applications: [application({ version: 1, desiredVersion: 2, history, conditions })] },
-    'application.web | ready | Version 2 did not start, so version 1 stays: it exited | Certificate: text',
-  );
-  check({ applications: [application({ version: 1, conditions: [unmet('Ready', 'SecretsFailed')] })] }, 'application.web | degraded | text');
-  check({ controllers: [], applications: [application()] }, 'application.web | starting | Waiting for pods');
+test("a version's traffic begins where the API says", () => {
+  const [web] = rows({ traffic: { web: [[9, 9], [0, 1]] }, statuses: [status({ countedSince: '1970-01-01T00:00:05Z' })] });
+  assert.deepEqual(web.traffic.intervals.map(({ start }) => start), [5]);
 });
 
 test('a deleted workload has no row, unless telemetry is all that the user may see', () => {
@@ -86,23 +67,19 @@ test('a CronJob stands for its Jobs, and has the health of the latest', () => {
 });
 
 test('only a public URL is a link', () => {
-  assert.equal(application({ url: 'http://web.localhost:8800' }).address.href, 'http://web.localhost:8800');
-  assert.equal(application({ url: 'http://web.shop' }, { expose: 'Private' }).address.href, undefined);
-  assert.equal(application({ url: 'javascript://web' }).address.href, undefined);
+  const href = (url, isPublic) => rows({ statuses: [status({ url, isPublic })] })[0].addresses[0].href;
+  assert.equal(href('http://web.localhost:8800', true), 'http://web.localhost:8800');
+  assert.equal(href('http://web.shop', false), undefined);
+  assert.equal(href('javascript://web', true), undefined);
 });
 
-test('the history names variables without their values', () => {
-  const image = (digit) => `registry/shop/web@sha256:${digit.repeat(64)}`;
-  const first = { image: image('a'), env: { GONE: 'hidden', KEY: 'hidden', SAME: 'hidden' } };
-  const env = { KEY: 'hidden too', NEW: 'hidden', SAME: 'hidden' };
-  const second = { image: image('b'), env, limits: { memory: '64Mi' }, commit: `${'c'.repeat(40)}-dirty` };
-  const { history } = application({ history: [{ number: 1, version: first }, { number: 2, version: second }] });
-  assert.equal(history[0].changes.join(', '), 'image web@bbbbbbbbbbbb, removed GONE, changed KEY, added NEW, memory limit');
-  assert.equal(history[0].commit, 'cccccccccccc-dirty');
-  assert.doesNotMatch(JSON.stringify(history), /hidden/);
+test('the members of a project have one commit and one namespace', () => {
+  const others = [{ name: 'orders', commit: 'abcd-dirty' }, { name: 'blog', commit: 'ef01' }, { namespace: 'other', commit: 'abcd' }];
+  const all = rows({ statuses: [{ commit: 'abcd' }, ...others, { name: 'one' }, { name: 'two' }].map(status) });
+  assert.deepEqual(all.map((row) => otherMembers(row, all).map(({ name }) => name).join()), ['orders', 'web', '', '', '', '']);
 });
 
-test('authors have the names to which access was granted', () => {
-  const users = ['naru-access:kim.at.example.com.shop', 'naru-access:ci.shop', 'shop:ci'].map((name) => `system:serviceaccount:${name}`);
-  assert.deepEqual(users.map(authorName), ['kim@example.com', 'ci', 'system:serviceaccount:shop:ci']);
+test('an account of `naru access` names its user and its namespace', () => {
+  const users = ['naru-access:kim.at.example.com.shop', 'shop:ci'].map((name) => `system:serviceaccount:${name}`);
+  assert.deepEqual(users.map(grantOf), [{ who: 'kim@example.com', namespace: 'shop' }, undefined]);
 });

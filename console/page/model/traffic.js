@@ -10,8 +10,6 @@ export const DURATION_BOUNDS = [
 ];
 /** The time over which the current rate is a mean. */
 export const RATE_SECONDS = 15;
-/** The fewest of the latest requests by which health is judged, if there are that many. */
-const HEALTH_SAMPLE = 10;
 
 /** The start of the interval that is incomplete at `millis`. */
 export const intervalStart = (millis) => Math.floor(millis / 1000 / INTERVAL_SECONDS) * INTERVAL_SECONDS;
@@ -26,18 +24,15 @@ function addTo(total, { requests = 0, errors = 0, coldStarts = 0, durations = []
   return total;
 }
 
-/** The duration in seconds that `share` of the requests stay below, interpolated in its bucket. Null without requests. */
+/** The upper bound of the bucket with that percentile, as in `naru status`. It is infinite for the last, and null without requests. */
 export function quantile(durations, share) {
   let rank = sum(durations) * share;
   if (rank === 0) return null;
-  for (const [bucket, bound] of DURATION_BOUNDS.entries()) {
-    const count = durations[bucket] ?? 0;
-    const lower = DURATION_BOUNDS[bucket - 1] ?? 0;
-    if (rank <= count) return lower + ((bound - lower) * rank) / count;
-    rank -= count;
-  }
-  return DURATION_BOUNDS.at(-1);
+  return DURATION_BOUNDS.find((_, bucket) => (rank -= durations[bucket] ?? 0) <= 0) ?? Infinity;
 }
+
+/** The height at which charts draw an infinite percentile. */
+const OFF_THE_SCALE = DURATION_BOUNDS.at(-1) * 1.1;
 
 /** The figures of `intervals`, which may be of several workloads. `end` is the start of the incomplete interval. */
 export function summarize(intervals, end) {
@@ -55,16 +50,6 @@ export function summarize(intervals, end) {
   };
 }
 
-/** The latest `{ errors, requests }`, if most of them have failed. The rule is that of `cli/src/application/status/traffic.rs`. */
-export function mostlyFailed(intervals) {
-  const latest = emptyInterval(0);
-  for (const interval of intervals.toSorted((one, other) => other.start - one.start)) {
-    if (addTo(latest, interval).requests >= HEALTH_SAMPLE) break;
-  }
-  const { errors, requests } = latest;
-  return errors * 2 > requests ? { errors, requests } : undefined;
-}
-
 /** Columns for charts, with one value for each complete interval of the `seconds` before `end`. */
 export function timeSeries(intervals, end, seconds) {
   const first = end - seconds;
@@ -75,7 +60,7 @@ export function timeSeries(intervals, end, seconds) {
     const slot = slots[(interval.start - first) / INTERVAL_SECONDS];
     if (slot) addTo(slot, interval);
   }
-  const latency = (share) => slots.map((slot) => quantile(slot.durations, share));
+  const latency = (share) => slots.map((slot) => quantile(slot.durations, share)).map((value) => value && Math.min(value, OFF_THE_SCALE));
   return {
     times: slots.map((slot) => slot.start + INTERVAL_SECONDS),
     rate: slots.map((slot) => slot.requests / INTERVAL_SECONDS),

@@ -9,10 +9,10 @@ test('the buckets are those of the API', () => {
   assert.deepEqual(JSON.parse(/DURATION_BOUNDS: .* =\s*(\[[^\]]*\])/.exec(source)[1]), DURATION_BOUNDS);
 });
 
-test('a quantile is interpolated in its bucket', () => {
+test('a quantile is the upper bound of its bucket', () => {
   assert.equal(quantile([], 0.5), null);
-  assert.equal(quantile([0, 0, 0, 10], 0.5), 0.00075);
-  assert.equal(quantile([...DURATION_BOUNDS.map(() => 0), 1], 0.5), 10);
+  assert.equal(quantile([0, 0, 0, 10], 0.5), 0.001);
+  assert.equal(quantile([...DURATION_BOUNDS.map(() => 0), 1], 0.5), Infinity);
 });
 
 test('the incomplete interval counts in totals, but not in rates', () => {

@@ -1,8 +1,7 @@
 // The workloads of a namespace, or of all, with their traffic.
 
 import { get, now } from '../api/client.js';
-import { APPLICATIONS, APPS, BATCH, CORE, GATEWAY, NETWORKING, TELEMETRY, apiPath, withQuery } from '../api/paths.js';
-import { toApplication } from '../model/applications.js';
+import { APPLICATIONS, APPS, BATCH, CORE, GATEWAY, NARU, NETWORKING, TELEMETRY, apiPath, withQuery } from '../api/paths.js';
 import { keyOf } from '../model/collections.js';
 import { toController, toCronJob, toGateway, toHttpRoute, toIngress, toPod, toService, toWarning } from '../model/objects.js';
 import { toQueue } from '../model/queues.js';
@@ -10,21 +9,21 @@ import { buildRows } from '../model/rows.js';
 import { intervalStart, summarize } from '../model/traffic.js';
 import { buildWorkloads } from '../model/workloads.js';
 import { useMemo } from '../ui.js';
-import { usePoll } from './poll.js';
+import { useGet, usePoll } from './poll.js';
 import { useWatches } from './watches.js';
 
 /**
  * Returns undefined while loading, and then:
- * - `workloads`, an array. Each has `traffic` if a node has a record of it. `byKey` also has their parts, such as canaries.
+ * - `workloads`, an array. Each has `traffic` if a node has a record of it. `byKey` also has the Jobs of CronJobs.
  * - `pods`, `queues`, and `warnings` by uid.
  * - `telemetry`: `{ end, unreachableNodes }`, or `telemetryError`.
- * - `error` if the data is stale, and `podsError` if the user may not list pods.
+ * - `loadedAt`, `hasLeader`, and `error` if the data is stale.
+ * - `podsError` and `statusError` if the user may not read pods, or the states of applications.
  */
 export function useCluster(namespace) {
   const path = (group, resource) => apiPath(group, namespace, resource);
   const lists = useWatches({
     pods: [path(CORE, 'pods'), toPod],
-    applications: [path(APPLICATIONS, 'applications'), toApplication],
     queues: [path(APPLICATIONS, 'queues'), toQueue],
     cronJobs: [path(BATCH, 'cronjobs'), toCronJob],
     deployments: [path(APPS, 'deployments'), toController('Deployment')],
@@ -39,9 +38,11 @@ export function useCluster(namespace) {
   });
   const telemetryPath = path(TELEMETRY, 'workloads');
   const telemetry = usePoll(telemetryPath, 2000, (signal) => loadTraffic(telemetryPath, signal));
+  const status = useGet(path(NARU, 'status'), 2000);
   const objects = useMemo(() => lists && fromLists(lists), [lists]);
-  const joined = useMemo(() => objects && buildRows(objects, telemetry.data), [objects, telemetry.data]);
-  if (!lists) return undefined;
+  const joined = useMemo(() => objects && buildRows(objects, telemetry.data, status.data?.items), [objects, telemetry.data, status.data]);
+  if (!lists || !(status.data || status.error)) return undefined;
+  const loadTimes = [status.loadedAt, telemetry.loadedAt].filter(Boolean);
   return {
     workloads: joined.rows,
     byKey: joined.byKey,
@@ -50,17 +51,20 @@ export function useCluster(namespace) {
     warnings: objects.warnings,
     telemetry: telemetry.data,
     telemetryError: telemetry.error,
-    error: Object.values(lists).find(({ error }) => error && !error.isLasting)?.error,
+    loadedAt: loadTimes.length > 0 ? Math.min(...loadTimes) : undefined,
+    hasLeader: status.data?.hasLeader ?? true,
+    statusError: status.error?.isLasting ? status.error : undefined,
+    error: [status, telemetry, ...Object.values(lists)].find(({ error }) => error && !error.isLasting)?.error,
     podsError: lists.pods.error?.isLasting ? lists.pods.error : undefined,
   };
 }
 
-function fromLists({ deployments, statefulSets, daemonSets, jobs, applications, cronJobs, ...others }) {
+function fromLists({ deployments, statefulSets, daemonSets, jobs, cronJobs, ...others }) {
   const built = buildWorkloads({
     controllers: [deployments, statefulSets, daemonSets, jobs].flatMap(({ items }) => items),
     ...Object.fromEntries(Object.entries(others).map(([name, { items }]) => [name, items])),
   });
-  return { ...built, applications: applications.items, cronJobs: cronJobs.items, seesPods: !others.pods.error?.isLasting };
+  return { ...built, cronJobs: cronJobs.items, seesPods: !others.pods.error?.isLasting };
 }
 
 async function loadTraffic(path, signal) {

@@ -9,8 +9,9 @@ const LASTING_ERROR_DELAY = 15_000;
 const LOAD_FACTOR = 3;
 
 /**
- * Returns `{ data, error }` of `load(signal, previousData)`, which runs every `millis` while the tab is visible. Both
+ * Returns `{ data, error, loadedAt }` of `load(signal, previousData)`, which runs every `millis` while the tab is visible. All
  * are undefined at first and after `key` has changed. Data outlasts a temporary error. Without a key, nothing is loaded.
+ * `loadedAt` is the time at which the data was requested.
  */
 export function usePoll(key, millis, load) {
   const [state, setState] = useState({});
@@ -24,16 +25,17 @@ export function usePoll(key, millis, load) {
 }
 
 async function poll(millis, load, publish, signal) {
-  let data, error;
+  let data, error, loadedAt;
   while (!signal.aborted) {
     const startedAt = performance.now();
     if (!document.hidden || !(data || error)) {
       try {
-        [data, error] = [await load(signal, data), undefined];
+        [loadedAt, data, error] = [Date.now(), await load(signal, data), undefined];
       } catch (failure) {
-        [data, error] = [failure.isLasting ? undefined : data, failure];
+        error = failure;
+        if (failure.isLasting) [data, loadedAt] = [];
       }
-      if (!signal.aborted) publish({ data, error });
+      if (!signal.aborted) publish({ data, error, loadedAt });
     }
     const elapsed = Math.min(performance.now() - startedAt, 5000);
     await delay(error?.isLasting ? LASTING_ERROR_DELAY : Math.max(millis, LOAD_FACTOR * elapsed), signal);

@@ -2,7 +2,8 @@
 
 import { clientEvents } from '../api/client.js';
 import { signOut } from '../api/session.js';
-import { Empty, Loading, Notice } from '../components/messages.js';
+import { OutdatedNotice } from '../components/freshness.js';
+import { Empty, Loading } from '../components/messages.js';
 import { useCluster } from '../state/cluster.js';
 import { useRoute } from '../state/route.js';
 import { html, useEffect, useErrorBoundary, useRef, useState } from '../ui.js';
@@ -67,9 +68,9 @@ function Console({ session, onSignOut }) {
     `;
   };
   return html`
-    <${TopBar} session=${session} view=${view} namespace=${namespace} isLive=${!cluster?.error} onSignOut=${onSignOut} />
+    <${TopBar} session=${session} view=${view} namespace=${namespace} cluster=${cluster} onSignOut=${onSignOut} />
     <main ref=${main} tabindex="-1">
-      ${cluster?.error && html`<${Notice} tone="bad">This page is not up to date: ${cluster.error.message}<//>`}
+      <${OutdatedNotice} cluster=${cluster} />
       ${content()}
     </main>
   `;

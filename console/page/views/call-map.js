@@ -6,15 +6,18 @@ import { Empty, Missing, TelemetryNotice } from '../components/messages.js';
 import { buildCallGraph, nodeTitle } from '../model/call-graph.js';
 import * as format from '../model/format.js';
 import { STATES } from '../model/health.js';
-import { matcher } from '../model/text.js';
+import { compareText, matcher } from '../model/text.js';
 import { KEPT_SECONDS } from '../model/traffic.js';
 import { workloadHref } from '../state/route.js';
 import { useSize } from '../state/size.js';
-import { html, useMemo, useRef, useState } from '../ui.js';
+import { html, useEffect, useMemo, useRef, useState } from '../ui.js';
 import { Graph, layout } from '../vendor/dagre/dagre.js';
 
-/** More edges are unreadable, and slow to lay out. */
-const MAX_EDGES = 60;
+/** More edges are unreadable. A larger map shows the neighbours of one workload. */
+const MAX_EDGES = 20;
+const MAX_CHOICES = 40;
+/** Below this scale, names cannot be read, so the map scrolls instead. */
+const MIN_ZOOM = 0.75;
 const SIZES = [{ value: true, label: 'Fit' }, { value: false, label: 'Full size' }];
 const NODE_SIZE = { width: 196, height: 52 };
 const LABEL_SIZE = { width: 64, height: 18, labelpos: 'c' };
@@ -23,10 +26,10 @@ const PEER_ICONS = new Map([['route', 'route'], ['host', 'host'], ['service', 'm
 export function CallMap({ cluster: { workloads, queues, telemetry, telemetryError, error } }) {
   const [query, setQuery] = useState('');
   const [isFitted, setFitted] = useState(true);
-  const graph = useMemo(() => {
-    const isMatch = matcher(query);
-    return buildCallGraph(workloads, (node) => isMatch(`${nodeTitle(node)} ${node.detail}`), MAX_EDGES, queues);
-  }, [workloads, queues, query]);
+  const [chosenKey, setChosenKey] = useState(undefined);
+  const { graph, choices, chosen } = useMemo(() => readableGraph(workloads, queues, query, chosenKey), [workloads, queues, query, chosenKey]);
+  // The first choice stays, or the map would jump whenever another workload becomes the busiest.
+  useEffect(() => setChosenKey(chosen?.key), [chosen?.key]);
   if (!telemetry) return html`<${Missing} subject="traffic" error=${telemetryError} />`;
   const isEmpty = graph.nodes.length + graph.alone.length === 0;
   return html`
@@ -36,10 +39,11 @@ export function CallMap({ cluster: { workloads, queues, telemetry, telemetryErro
       <${Search} label="Filter by name or namespace" value=${query} onChange=${setQuery} />
       <${Segments} label="Size" options=${SIZES} value=${isFitted} onChange=${setFitted} />
       <span class="hint">
-        ${graph.omitted > 0 && `The busiest only; filter to see ${format.count(graph.omitted)} more. `}
+        ${graph.omitted > 0 && `The busiest only; ${format.count(graph.omitted)} more are left out. `}
         Lines count the calls of the last ${KEPT_SECONDS / 60} min.
       </span>
     </div>
+    ${chosen && html`<${Choices} choices=${choices} chosen=${chosen} onChange=${setChosenKey} />`}
     <div class="card call-map" tabindex="0" role="region" aria-label="Who calls whom" data-results>
       ${isEmpty && query && html`<${Empty} icon="search" title="Nothing matches">Change the filter to see more.<//>`}
       ${isEmpty && !query && html`
@@ -53,6 +57,39 @@ export function CallMap({ cluster: { workloads, queues, telemetry, telemetryErro
         </section>
       `}
     </div>
+  `;
+}
+
+/** Returns the whole `graph` if it is small, and otherwise that of the `chosen` one among `choices`. */
+function readableGraph(workloads, queues, query, chosenKey) {
+  const isMatch = matcher(query);
+  const build = (isWanted, limit) => buildCallGraph(workloads, isWanted, limit, queues);
+  const isWanted = (node) => isMatch(`${nodeTitle(node)} ${node.detail}`);
+  const graph = build(isWanted, MAX_EDGES);
+  if (graph.omitted === 0) return { graph };
+  const { nodes, alone } = build(isWanted, Infinity);
+  const drawn = [...nodes, ...alone].filter(({ workload }) => workload);
+  // The filter may name only a store or a host, and the choices are then its callers.
+  const choices = (drawn.some(isWanted) ? drawn.filter(isWanted) : drawn).map(({ workload }) => workload);
+  const count = (field, one, other) => (other.traffic?.[field] ?? 0) - (one.traffic?.[field] ?? 0);
+  choices.sort((one, other) => count('errors', one, other) || count('requests', one, other) || compareText(one.key, other.key));
+  const chosen = choices.find(({ key }) => key === chosenKey) ?? choices[0];
+  return { graph: build(({ key }) => key === chosen.key, MAX_EDGES), choices, chosen };
+}
+
+function Choices({ choices, chosen, onChange }) {
+  const shown = [...new Set([chosen, ...choices.slice(0, MAX_CHOICES)])].sort((one, other) => compareText(one.key, other.key));
+  return html`
+    <label class="toolbar map-choice">
+      <span>Neighbours of</span>
+      <select value=${chosen.key} onChange=${(event) => onChange(event.currentTarget.value)}>
+        ${shown.map(({ key, namespace, name }) => html`<option key=${key} value=${key}>${namespace} / ${name}</option>`)}
+      </select>
+      <small>
+        ${format.plural(choices.length, 'workload')} with traffic are too many for one map.
+        ${choices.length > MAX_CHOICES && ' The list has those with the most errors and requests; the filter finds the others.'}
+      </small>
+    </label>
   `;
 }
 
@@ -98,7 +135,8 @@ function Drawing({ graph: { nodes, edges }, isFitted }) {
   const positions = useMemo(() => arrange(nodes, edges), [JSON.stringify(edges.map(({ key }) => key))]);
   const frame = useRef(null);
   const { width, height } = useSize(frame);
-  const zoom = isFitted && width > 0 ? Math.min(1, (width - 1) / positions.width, (height - 1) / positions.height) : 1;
+  const fitting = Math.min(1, (width - 1) / positions.width, (height - 1) / positions.height);
+  const zoom = isFitted && width > 0 ? Math.max(MIN_ZOOM, fitting) : 1;
   const near = edges.filter(({ from, to }) => from.key === focus || to.key === focus);
   const isDimmed = (node) => near.length > 0 && !near.some(({ from, to }) => from.key === node.key || to.key === node.key);
   const edgeClass = (edge) => `${edge.errors > 0 ? 'bad' : 'accent'} ${near.length > 0 && !near.includes(edge) ? 'dimmed' : ''}`;

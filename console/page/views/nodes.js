@@ -10,6 +10,7 @@ import { compareText } from '../model/text.js';
 import { useGet } from '../state/poll.js';
 import { useWatches } from '../state/watches.js';
 import { html, useMemo } from '../ui.js';
+import { Snapshots } from './snapshots.js';
 
 const ROLES = { leader: 'Leader', voter: 'Voter', learner: 'Learner' };
 
@@ -18,6 +19,7 @@ export const Nodes = ({ pods }) => html`
   <h1 class="visually-hidden">Nodes</h1>
   <${Members} />
   <${NodeList} pods=${pods} />
+  <${Snapshots} />
 `;
 
 function Reachability({ isReachable, stores }) {

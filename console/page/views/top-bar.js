@@ -1,7 +1,7 @@
 // Navigation, the choice of namespace and theme, and the keyboard shortcuts.
 
 import { CORE } from '../api/paths.js';
-import { Status } from '../components/badges.js';
+import { Freshness } from '../components/freshness.js';
 import { Icon } from '../components/icon.js';
 import { href } from '../state/route.js';
 import { toggleTheme, useTheme } from '../state/theme.js';
@@ -23,7 +23,7 @@ const SHORTCUTS = [
   [['?'], 'This help'],
 ];
 
-export function TopBar({ session, view, namespace, isLive, onSignOut }) {
+export function TopBar({ session, view, namespace, cluster, onSignOut }) {
   const theme = useTheme();
   const help = useRef(null);
   useShortcuts(help);
@@ -37,7 +37,7 @@ export function TopBar({ session, view, namespace, isLive, onSignOut }) {
         `)}
       </nav>
       <span class="connection" title=${session.server}>
-        <${Status} tone=${isLive ? 'good' : 'bad'} label=${isLive ? 'Live' : 'Offline'} />
+        <${Freshness} cluster=${cluster} />
       </span>
       <${NamespaceChoice} session=${session} namespace=${namespace}
         onChange=${(chosen) => (location.hash = href([view.name], { namespace: chosen }))} />

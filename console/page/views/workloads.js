@@ -1,9 +1,10 @@
 // All workloads: their state, address and traffic.
 
+import { now } from '../api/client.js';
 import { Address, Runtimes, WorkloadStatus } from '../components/badges.js';
 import { Search, Segments } from '../components/controls.js';
 import { Grid } from '../components/grid.js';
-import { Empty, Missing, TelemetryNotice } from '../components/messages.js';
+import { Empty, Missing, Notice, TelemetryNotice } from '../components/messages.js';
 import { Sparkline } from '../components/sparkline.js';
 import * as format from '../model/format.js';
 import { STATES } from '../model/health.js';
@@ -11,19 +12,21 @@ import { compareText, matcher } from '../model/text.js';
 import { INTERVAL_SECONDS, LIST_SECONDS, RATE_SECONDS, summarize, timeSeries } from '../model/traffic.js';
 import { workloadHref } from '../state/route.js';
 import { html, useMemo } from '../ui.js';
+import { TenantUsage } from './usage.js';
 
 const WINDOW = `last ${LIST_SECONDS / 60} min`;
 /** The oldest intervals may have left the list by the time of the response, which would look like a drop to zero. */
 const CHART_SECONDS = LIST_SECONDS - 2 * INTERVAL_SECONDS;
 const GROUPS = { all: 'All', problem: 'Problems', awake: 'Running', asleep: 'Asleep', stopped: 'Stopped' };
 /** Starting takes milliseconds. Such a workload keeps its place, so that rows do not jump whenever one wakes up. */
-const STATE_RANKS = { failing: 0, degraded: 1, starting: 2, ready: 2, awake: 2, asleep: 2, scheduled: 2, stopped: 3, completed: 3, gone: 4 };
+const GROUP_RANKS = { problem: 3, awake: 3, asleep: 3, stopped: 4 };
+const stateRank = ({ state, notes }) => ({ failing: 0, degraded: 1 })[state] ?? (notes.length > 0 ? 2 : GROUP_RANKS[STATES[state].group]);
 
 const byName = (one, other) => compareText(one.name, other.name) || compareText(one.key, other.key);
 const byTraffic = (field) => (one, other) => (one.traffic?.[field] ?? -1) - (other.traffic?.[field] ?? -1);
 const ORDERS = {
   name: byName,
-  state: (one, other) => STATE_RANKS[one.state] - STATE_RANKS[other.state],
+  state: (one, other) => stateRank(one) - stateRank(other),
   rate: byTraffic('rate'),
   errors: byTraffic('errorShare'),
   latency: byTraffic('p95'),
@@ -45,14 +48,19 @@ export function Workloads({ cluster, namespace, settings: [settings, setSettings
   const isIn = (name, { state, notes }) => STATES[state].group === name || (name === 'problem' && notes.length > 0);
   const inGroup = (name) => (name === 'all' ? matching : matching.filter((workload) => isIn(name, workload)));
 
-  if (workloads.length === 0) return html`<${NoWorkloads} cluster=${cluster} namespace=${namespace} />`;
+  const usage = namespace && html`<${TenantUsage} namespace=${namespace} />`;
+  if (workloads.length === 0) return html`${usage}<${NoWorkloads} cluster=${cluster} namespace=${namespace} />`;
   const groups = Object.entries(GROUPS).map(([value, label]) => ({ value, label, count: format.count(inGroup(value).length) }));
   const onSort = (name) =>
     change({ sort: { name, isDescending: name === sort.name ? !sort.isDescending : !['name', 'state'].includes(name) } });
   return html`
     <h1 class="visually-hidden">Workloads</h1>
     ${!cluster.error && html`<${TelemetryNotice} data=${telemetry} error=${cluster.telemetryError} />`}
+    ${cluster.statusError && html`
+      <${Notice}>Applications appear as Deployments, because their states cannot be read: ${cluster.statusError.message}<//>
+    `}
     ${telemetry && html`<${Totals} telemetry=${telemetry} />`}
+    ${usage}
     <div class="toolbar">
       <${Search} label="Filter by name, image or URL" value=${query} onChange=${(query) => change({ query })} />
       <${Segments} label="State" options=${groups} value=${group} onChange=${(group) => change({ group })} />
@@ -96,7 +104,7 @@ function Totals({ telemetry }) {
     <div class="totals">
       ${total('Requests per second', 'now', format.rate(totals.rate), series.rate, 'accent')}
       ${total('Errors', WINDOW, format.percent(totals.errorShare), series.errorShare, totals.errors > 0 ? 'bad' : 'quiet')}
-      ${total('Latency p95', WINDOW, format.seconds(totals.p95), series.p95, 'busy')}
+      ${total('Latency p95', WINDOW, format.latency(totals.p95), series.p95, 'busy')}
       ${total('Cold starts', WINDOW, format.count(totals.coldStarts), series.coldStarts, 'sleep')}
     </div>
   `;
@@ -115,9 +123,13 @@ function columns(end) {
     { name: 'where', label: 'URL', cell: addressCell },
     { name: 'rate', label: 'Requests/s', title: `Mean of the last ${RATE_SECONDS} s; the chart has the ${WINDOW}`, cell: rate },
     { name: 'errors', label: 'Errors', title: WINDOW, cell: errors },
-    { name: 'latency', label: 'p95', title: `Latency, ${WINDOW}`, cell: ({ traffic }) => figure(traffic?.p95, format.seconds) },
+    { name: 'latency', label: 'p95', title: `Latency, ${WINDOW}`, cell: ({ traffic }) => figure(traffic?.p95, format.latency) },
     { name: 'cold-starts', label: 'Cold starts', title: WINDOW, cell: ({ traffic }) => figure(traffic?.coldStarts, format.count) },
   ].map((column) => ({ ...column, isSortable: column.name in ORDERS }));
+}
+
+function problemOf({ reason, notes: [note], state }) {
+  return reason ? { text: reason, tone: STATES[state].tone } : note && { text: note, tone: 'warn' };
 }
 
 const nameCell = (workload) => html`
@@ -126,24 +138,27 @@ const nameCell = (workload) => html`
     <${Runtimes} workload=${workload} />
   </div>
   <small title=${summary(workload)}>${summary(workload)}</small>
+  ${problemOf(workload) && html`<small class="problem text ${problemOf(workload).tone}">${problemOf(workload).text}</small>`}
 `;
 
 function summary({ namespace, kind, application, cronJob }) {
   const version = application?.version ? `version ${application.version}` : kind;
-  return [namespace, version, cronJob?.schedule].filter(Boolean).join(' · ');
+  const share = application?.isCanary && `${application.trafficPercent}% of requests`;
+  return [namespace, version, share, cronJob?.schedule].filter(Boolean).join(' · ');
 }
 
 function stateCell(workload) {
-  const { state, ready, desired, notes, canary } = workload;
+  const { state, ready, desired, notes, reason, since } = workload;
   const hasPods = ['problem', 'awake'].includes(STATES[state].group) && desired > 0;
-  const pods = hasPods ? `${format.count(ready)} of ${format.plural(desired, 'pod')}` : state === 'asleep' && 'until a request';
-  const detail = canary ? ['canary', canary.percent !== undefined && `${canary.percent}%`].filter(Boolean).join(' ') : pods;
-  const warnings = !canary && notes.length > 0 && html`<small class="text warn">${format.plural(notes.length, 'warning')}</small>`;
+  const pods = hasPods ? `${format.count(ready)} of ${format.plural(desired, 'pod')}` : ['asleep', 'idle'].includes(state) && 'until a request';
+  const detail = reason && since ? `for ${format.age(since, now())} or more` : pods;
+  const warnings = !reason && notes.length > 0 && html`<small class="text warn">${format.plural(notes.length, 'warning')}</small>`;
   return html`<${WorkloadStatus} workload=${workload} />${warnings || (detail && html`<small>${detail}</small>`)}`;
 }
 
-function addressCell({ reason, notes, state, application, addresses: [address, ...others] }) {
-  const [problem, tone] = reason ? [reason, STATES[state].tone] : [notes[0], 'warn'];
+function addressCell(workload) {
+  const { application, addresses: [address, ...others] } = workload;
+  const { text: problem, tone } = problemOf(workload) ?? {};
   if (problem && application && address) {
     return html`<${Address} address=${address} tabindex="-1" /><small class="text ${tone}" title=${problem}>${problem}</small>`;
   }

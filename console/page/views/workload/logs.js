@@ -1,19 +1,19 @@
-// A workload's log: the lines that nodes keep for all its pods, or the log of one container.
+// The log of a workload that is no application: the lines that nodes keep for all its pods, or the log of one container.
 
 import { getText } from '../../api/client.js';
 import { CORE, apiPath, telemetryPath, withQuery } from '../../api/paths.js';
 import { Search } from '../../components/controls.js';
-import { Icon } from '../../components/icon.js';
 import { Empty, Missing, TelemetryNotice } from '../../components/messages.js';
+import { sum } from '../../model/collections.js';
 import * as format from '../../model/format.js';
+import { LogEntries } from '../../model/log-entries.js';
 import { parsePodLog } from '../../model/logs.js';
-import { matcher, shorten } from '../../model/text.js';
+import { matcher } from '../../model/text.js';
 import { usePoll, useTail } from '../../state/poll.js';
-import { workloadHref } from '../../state/route.js';
-import { html, useLayoutEffect, useMemo, useRef, useState } from '../../ui.js';
+import { html, useMemo, useState } from '../../ui.js';
+import { LogView } from './log-view.js';
 
 const MAX_LINES = 1000;
-const MAX_LINE_LENGTH = 4000;
 const MAX_LOG_BYTES = 4 << 20;
 const MAX_PODS = 50;
 const ALL_PODS = 'all';
@@ -32,9 +32,10 @@ export function Logs({ workload, cluster }) {
   const ofContainer = useContainerLog(workload.namespace, source);
   const { data, error } = source === ALL_PODS ? kept : ofContainer;
 
-  const lines = useMemo(() => {
+  const entries = useMemo(() => {
     const isMatch = matcher(query);
-    return data?.items.filter(({ pod, text }) => isMatch(`${pod} ${text}`)) ?? [];
+    const isWanted = ({ pod, texts, gap }) => Boolean(gap) || isMatch(`${pod} ${texts.join('\n')}`);
+    return new LogEntries(isWanted, Infinity).add(data?.items.flatMap(toLines) ?? []).entries;
   }, [data?.items, query]);
   const empty = () => {
     if (!data) return html`<${Missing} subject="the log" error=${error} />`;
@@ -49,9 +50,9 @@ export function Logs({ workload, cluster }) {
         <option value=${ALL_PODS}>All pods, also past ones</option>
         ${containers.map((name) => html`<option key=${name} value=${name}>${name}</option>`)}
       </select>
-      <span class="hint">${data && error ? `Not up to date: ${error.message}` : format.plural(lines.length, 'line')}</span>
+      <span class="hint">${data && error ? `Not up to date: ${error.message}` : format.plural(sum(entries.map(({ texts }) => texts.length)), 'line')}</span>
     </div>
-    <${LogView} key=${source} workload=${workload} lines=${lines} query=${query} empty=${empty()} />
+    <${LogView} key=${source} workload=${workload} entries=${entries} query=${query} empty=${empty()} />
   `;
 }
 
@@ -62,42 +63,8 @@ function useContainerLog(namespace, source) {
   return usePoll(path, 2000, async (signal) => ({ items: parsePodLog(await getText(path, signal), pod) }));
 }
 
-/** Follows the end. While the user has scrolled up, the lines stand still. */
-function LogView({ workload, lines, query, empty }) {
-  const element = useRef(null);
-  const [paused, setPaused] = useState(undefined);
-  const isPaused = paused?.query === query;
-  const shown = isPaused ? paused.lines : lines;
-  const rows = useMemo(() => shown.map((line) => html`<${Line} key=${line.key} line=${line} workload=${workload} />`), [shown]);
-  useLayoutEffect(() => {
-    if (!isPaused) element.current.scrollTop = element.current.scrollHeight;
-  }, [shown, isPaused]);
-  const onScroll = ({ currentTarget: { scrollTop, scrollHeight, clientHeight } }) => {
-    const isAtEnd = scrollHeight - scrollTop - clientHeight < 8;
-    if (isAtEnd === isPaused) setPaused(isAtEnd ? undefined : { lines, query });
-  };
-  return html`
-    <div class="card log-frame">
-      <div ref=${element} class="log" role="log" aria-live="off" aria-label="Log" tabindex="0" data-results onScroll=${onScroll}>
-        ${shown.length > 0 ? rows : empty}
-      </div>
-      ${isPaused && html`<button class="primary" onClick=${() => setPaused(undefined)}><${Icon} name="down" />Follow</button>`}
-    </div>
-  `;
-}
-
-function Line({ line, workload }) {
-  return useMemo(() => {
-    const time = format.preciseClock(line.sequence / 1000);
-    const origin = [line.pod, line.container, line.stream].filter(Boolean).join(' · ');
-    const link = line.spanId && workloadHref(workload, 'requests', { request: line.spanId });
-    return html`
-      ${line.followsGap && html`<div class="gap">Lines came too fast, and some are left out</div>`}
-      <div class="log-line ${line.stream === 'stderr' ? 'stderr' : ''}">
-        ${link ? html`<a href=${link} title="Show the request" tabindex="-1">${time}</a>` : html`<span>${time}</span>`}
-        <span title=${origin}>${line.pod.split('-').at(-1).slice(-8)}</span>
-        <span class="message">${shorten(line.text, MAX_LINE_LENGTH)}</span>
-      </div>
-    `;
-  }, [line.key]);
+/** A line of a node's buffer has its time as its sequence. */
+function toLines(item) {
+  const line = { ...item, time: item.sequence };
+  return item.followsGap ? [{ ...line, key: `before ${item.key}`, text: '', gap: 'Lines came too fast, and some are left out' }, line] : [line];
 }

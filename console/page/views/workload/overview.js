@@ -5,6 +5,7 @@ import { METRICS, apiPath, telemetryPath, withQuery } from '../../api/paths.js';
 import { Status } from '../../components/badges.js';
 import { Chart } from '../../components/chart.js';
 import { TelemetryNotice } from '../../components/messages.js';
+import { intervalsSince } from '../../model/applications.js';
 import { describePeer } from '../../model/call-graph.js';
 import * as format from '../../model/format.js';
 import { explainPod } from '../../model/health.js';
@@ -18,6 +19,7 @@ import { workloadHref } from '../../state/route.js';
 import { html, useMemo, useRef } from '../../ui.js';
 import { Queues } from './queues.js';
 import { Failure, useRequests } from './request.js';
+import { Tracks } from './tracks.js';
 
 const MAX_ROWS = 12;
 const MAX_LOG_LINES = 1000;
@@ -39,7 +41,8 @@ async function loadPanic(workload, trap, signal, previous = { loads: 0 }) {
 
 /** Follows the newest failure, with its panic. Both change together, so that frequent traps do not make the card flicker. */
 function useLastTrap(workload) {
-  const trap = useRequests(workload, true).data?.items.findLast((request) => request.failure);
+  const since = workload.application?.countedSince ?? 0;
+  const trap = useRequests(workload, true).data?.items.findLast((request) => request.failure && request.sequence / 1000 >= since);
   const { data, error } = usePoll(trap?.spanId, 2000, (signal, previous) => loadPanic(workload, trap, signal, previous));
   const shown = useRef(undefined);
   if (!trap || data || error || !shown.current) shown.current = trap && { ...trap, panic: data?.panic };
@@ -48,10 +51,12 @@ function useLastTrap(workload) {
 
 export function Overview({ workload, cluster }) {
   const traffic = usePoll(telemetryPath(workload), 2000, (signal) => loadTraffic(workload, signal));
+  const { application } = workload;
   const lastTrap = useLastTrap(workload);
   return html`
     ${!cluster.error && html`<${TelemetryNotice} data=${cluster.telemetry} error=${traffic.error ?? cluster.telemetryError} />`}
-    ${traffic.data && cluster.telemetry && html`<${Charts} traffic=${traffic.data} />`}
+    ${application && html`<${Tracks} workload=${workload} workloads=${cluster.workloads} />`}
+    ${traffic.data && cluster.telemetry && html`<${Charts} traffic=${traffic.data} application=${application} />`}
     ${lastTrap && html`
       <section class="card panel last-trap">
         <header>
@@ -66,20 +71,24 @@ export function Overview({ workload, cluster }) {
       <${Pods} workload=${workload} warnings=${cluster.warnings} />
       ${traffic.data && cluster.telemetry && html`<${Peers} traffic=${traffic.data} workload=${workload} />`}
     </div>
-    ${workload.kind === 'Application' && html`<${Queues} workload=${workload} cluster=${cluster} />`}
+    ${application && html`<${Queues} workload=${workload} cluster=${cluster} />`}
+    ${application?.dataNotes.map((note) => html`<p class="card panel hint">${format.capitalized(note)}</p>`)}
   `;
 }
 
-function Charts({ traffic }) {
+/** An application's charts begin with its version. */
+function Charts({ traffic, application }) {
+  const intervals = useMemo(() => intervalsSince(traffic.intervals, application?.countedSince), [traffic, application?.countedSince]);
   const [totals, series, seconds] = useMemo(() => {
-    const { intervals, end } = traffic;
+    const { end } = traffic;
     // The axis grows with the record, so that a new workload's traffic is not a sliver at the right edge.
     const recorded = Math.ceil((end - (intervals[0]?.start ?? end)) / 60) * 60;
     const seconds = Math.min(KEPT_SECONDS, Math.max(LIST_SECONDS, recorded));
     return [summarize(intervals, end), timeSeries(intervals, end, seconds), seconds];
-  }, [traffic]);
-  if (traffic.intervals.length === 0) {
-    return html`<p class="card panel hint">No requests in the last ${KEPT_SECONDS / 60} min. Charts appear with the first one.</p>`;
+  }, [intervals]);
+  if (intervals.length === 0) {
+    const subject = application?.version ? ` to version ${application.version}` : '';
+    return html`<p class="card panel hint">No requests${subject} in the last ${KEPT_SECONDS / 60} min. Charts appear with the first one.</p>`;
   }
   const period = `last ${seconds / 60} min`;
   const line = (field, label, tone) => ({ label, tone, values: series[field], summary: totals[field] });
@@ -90,7 +99,7 @@ function Charts({ traffic }) {
   return html`
     <div class="pair">
       ${chart('Requests per second', [line('rate', 'now', 'accent')], format.rate, 1)}
-      ${chart('Latency', percentiles, format.seconds, 0.001)}
+      ${chart('Latency', percentiles, format.latency, 0.001)}
       ${chart('Errors', [line('errorShare', period, 'bad')], format.percent, 0.01)}
       ${chart('Cold starts', [line('coldStarts', period, 'sleep')], format.count, 2, true)}
     </div>

@@ -1,10 +1,9 @@
-// The versions of an application, or the revisions of another workload, newest first.
+// The revisions of a workload that is no application, newest first.
 
 import { now } from '../../api/client.js';
 import { APPS, apiPath, withQuery } from '../../api/paths.js';
 import { Images, Status } from '../../components/badges.js';
 import { Empty, Missing } from '../../components/messages.js';
-import { versionStatus } from '../../model/applications.js';
 import * as format from '../../model/format.js';
 import { STATES } from '../../model/health.js';
 import { rollouts, toRevision } from '../../model/rollouts.js';
@@ -15,32 +14,9 @@ import { html } from '../../ui.js';
 const RESOURCES = { Deployment: 'replicasets', StatefulSet: 'controllerrevisions', DaemonSet: 'controllerrevisions' };
 
 export function Rollouts({ workload }) {
-  if (workload.application?.history.length > 0) return html`<div class="card"><${History} application=${workload.application} /></div>`;
   const resource = RESOURCES[workload.controller?.kind];
   const none = html`<${Empty} icon="lines" title="No rollouts">Only applications, Deployments, StatefulSets and DaemonSets have revisions.<//>`;
   return html`<div class="card">${resource ? html`<${Revisions} workload=${workload} resource=${resource} />` : none}</div>`;
-}
-
-function History({ application }) {
-  const item = (record) => {
-    const { number, createdAt, author, commit, image, state, message, changes } = record;
-    const status = versionStatus(application, record);
-    const origin = [author && `by ${author}`, commit && `commit ${commit}`].filter(Boolean).join(' · ');
-    return html`
-      <li key=${number} class=${status.tone}>
-        <div class="line">
-          <h2>Version ${number}</h2>
-          <${Status} ...${status} />
-          ${origin && html`<span class="hint">${origin}</span>`}
-          ${createdAt > 0 && html`<time class="hint">${new Date(createdAt).toLocaleString()} · ${format.ago(createdAt, now())}</time>`}
-        </div>
-        ${state === 'Failed' && message && html`<p>${message}</p>`}
-        <code><${Images} images=${[image]} /></code>
-        ${changes.length > 0 && html`<p class="hint">Changes: ${changes.join(', ')}</p>`}
-      </li>
-    `;
-  };
-  return html`<ol class="rollouts">${application.history.map(item)}</ol>`;
 }
 
 function Revisions({ workload, resource }) {

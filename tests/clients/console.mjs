@@ -2,56 +2,15 @@
 // The steps build on each other. Playwright waits for each element, so nothing here sleeps.
 
 import assert from 'node:assert/strict';
-import { execFileSync, spawn } from 'node:child_process';
-import { once } from 'node:events';
-import { get } from 'node:http';
-import { createRequire } from 'node:module';
-import { createInterface } from 'node:readline';
-import { text } from 'node:stream/consumers';
+import { execFileSync } from 'node:child_process';
 import { fileURLToPath } from 'node:url';
 
-const { chromium } = createRequire(`${process.env.NODE_MODULES}/`)('playwright-core');
+import { assertNoIncidents, consoles, eventually, follow, kubectl, open, request, row, runStory, see, startConsole } from './console_browser.mjs';
 
 const MARKUP = '<img src=x onerror=alert(1)>';
-const consoles = [];
-/** Exceptions, dialogs, and violations of the content security policy. */
-const incidents = [];
-
-const kubectl = (...args) => execFileSync(process.env.KUBECTL, args, { encoding: 'utf8' }).trim();
-const see = (scope, content) => scope.getByText(content).first().waitFor();
-const row = (page, name) => page.getByRole('row').filter({ has: page.getByRole('link', { name, exact: true }) });
-const follow = (page, name) => page.getByRole('link', { name, exact: true }).click();
-
-async function startConsole(...args) {
-  const child = spawn(process.env.NARU, ['console', '--no-browser', ...args], { stdio: ['ignore', 'pipe', 'inherit'] });
-  consoles.push(child);
-  const [url] = await once(createInterface(child.stdout), 'line');
-  return url;
-}
-
-/** Opens `url` as another user would: without the storage of earlier pages. */
-async function open(url) {
-  const page = await browser.newPage({ locale: 'en-US', viewport: { width: 1400, height: 900 } });
-  page.setDefaultTimeout(60_000);
-  page.on('pageerror', (error) => incidents.push(error.stack));
-  page.on('dialog', (dialog) => incidents.push(`dialog: ${dialog.message()}`));
-  page.on('console', (message) => /Content Security Policy|Trusted/.test(message.text()) && incidents.push(message.text()));
-  await page.goto(url);
-  return page;
-}
 
 /** Requests `path` until the response matches, as a new Service needs a moment to get its endpoints. */
-async function call(origin, path, expected, headers) {
-  let seen;
-  for (const deadline = Date.now() + 60_000; Date.now() < deadline; ) {
-    seen = await once(get(origin, { path, headers, agent: false }), 'response')
-      .then(async ([response]) => `${response.statusCode} ${await text(response)}`)
-      .catch(String);
-    if (expected.test(seen)) return;
-    await new Promise((resolve) => setTimeout(resolve, 100)); // Another process can only be polled.
-  }
-  assert.fail(`${origin}${path}: ${seen}`);
-}
+const call = (origin, path, expected, headers) => eventually(async () => assert.match(await request(origin, path, headers), expected));
 
 async function theLinkWorksOnce(url) {
   const page = await open(url);
@@ -100,10 +59,10 @@ async function theKeyboardLeadsToATrapAndItsRequest(page, back) {
   await see(page.locator('.last-trap .panic'), /^the script traps/);
   await see(page.getByLabel('Backtrace'), /panic/);
   await follow(page, 'Show the request');
-  const request = page.getByRole('complementary', { name: 'Request' });
-  await see(request, '/&lt;b&gt;path');
-  await request.locator('.waterfall .bad .bar').first().waitFor();
-  await see(request.getByLabel('Log'), 'the script traps');
+  const panel = page.getByRole('complementary', { name: 'Request' });
+  await see(panel, '/&lt;b&gt;path');
+  await panel.locator('.waterfall .bad .bar').first().waitFor();
+  await see(panel.getByLabel('Log'), 'the script traps');
 }
 
 async function hostileTextStaysText(page, back) {
@@ -182,9 +141,7 @@ async function aTokenShowsOnlyItsNamespace(url) {
   await page.close();
 }
 
-const executablePath = execFileSync('sh', ['-c', 'command -v chromium'], { encoding: 'utf8' }).trim();
-const browser = await chromium.launch({ executablePath });
-try {
+await runStory(async () => {
   const page = await theLinkWorksOnce(await startConsole());
   const [front, back] = await workloadsAppearWithTheirState(page);
   await trafficWakesAWorkloadAndDrawsTheMap(page, front);
@@ -196,15 +153,6 @@ try {
   await aTokenShowsOnlyItsNamespace(await startConsole('--require-token'));
   consoles[0].kill();
   await see(page, 'This page is not up to date');
-  assert.deepEqual(incidents, []);
+  assertNoIncidents();
   await assert.rejects(page.evaluate((markup) => (document.body.innerHTML = markup), MARKUP), /TrustedHTML/);
-} catch (error) {
-  console.error(incidents);
-  for (const page of browser.contexts().flatMap((context) => context.pages())) {
-    console.error(`--- ${page.url()}\n${await page.locator('body').innerText()}`);
-  }
-  throw error;
-} finally {
-  for (const child of consoles) child.kill();
-  await browser.close();
-}
+});

@@ -2,7 +2,8 @@
 //!
 //! It relies on esbuild's formatting: each module follows a comment with its path, and a division has spaces around it.
 
-/// The bundle without comments, regular expressions, and Naru's adapter. A string stays only if it is one word.
+/// The bundle without comments, regular expressions, and Naru's adapter. A string stays only if it is one word, and each
+/// part of a template becomes a backtick.
 pub fn without_texts(bundle: &str) -> String {
     let (mut code, mut rest, mut is_adapter) = (String::new(), bundle, false);
     // For each open brace, whether it began an expression in a template.
@@ -31,7 +32,16 @@ pub fn without_texts(bundle: &str) -> String {
             }
         };
         if !is_adapter {
-            code.extend([plain, if is_kept { &token[..length] } else { " " }]);
+            code.extend([
+                plain,
+                if is_kept {
+                    &token[..length]
+                } else if token.starts_with(['`', '}']) {
+                    "`"
+                } else {
+                    " "
+                },
+            ]);
         }
         if token.starts_with("// ") && (before.is_empty() || before.ends_with('\n')) {
             is_adapter = token[..length].contains(".naru/build/adapter/");
@@ -47,7 +57,7 @@ fn is_in_word(character: char) -> bool {
 
 fn ends_with_operand(code: &str) -> bool {
     let code = code.trim_end();
-    code.ends_with(|last| is_in_word(last) || ")]}\"'`".contains(last)) && !code.ends_with(" return")
+    code.ends_with(|last| is_in_word(last) || ")]}\"'`+-".contains(last)) && !code.ends_with(" return")
 }
 
 /// The bytes of the string or the regular expression with which `text` begins. It ends with its line at the latest.
@@ -89,10 +99,11 @@ mod tests {
         for (bundle, expected) in [
             (r#"a("b c\" é", 'KEY', "d")"#, r#"a( , 'KEY', "d")"#),
             ("a /* `b\n */ c // 'd\ne", "a c e"),
-            ("a(`<b>\n${c({ d: `${e}}` })} \\` f`) + g", "a( c({ d: e }) ) + g"),
+            ("a(`<b>\n${c({ d: `${e}}` })} \\` f`) + g", "a(`c({ d: `e` })`) + g"),
             (r#"a = /[/`]\/"/g.test(b) / c / d(/ `/)"#, "a = g.test(b) / c / d( )"),
             ("// .naru/build/adapter/kv.js\na(`\n// b.js\n`);\n// c.js\nd", "d"),
-            ("a('b\nc `", "a( 'b c"),
+            ("a('b\nc `", "a( 'b c`"),
+            ("i++ / 2 + `\n`", "i++ / 2 + `"),
         ] {
             let squeezed = |text: &str| text.split_whitespace().collect::<String>();
             assert_eq!(squeezed(&without_texts(bundle)), squeezed(expected), "{bundle}");

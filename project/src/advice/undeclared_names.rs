@@ -13,7 +13,8 @@ use super::{bundle_code::without_texts, env_reads, example_variables::may_be_nee
 /// The last words in the names of bindings.
 const DATABASE_WORDS: [&str; 3] = ["D1", "DATABASE", "DB"];
 const STORE_WORDS: [&str; 3] = ["BUCKET", "KV", "R2"];
-const SECRET_WORDS: [&str; 8] = ["KEY", "PASS", "PASSWORD", "SALT", "SECRET", "TOKEN", "USER", "USERNAME"];
+const SECRET_WORDS: [&str; 9] =
+    ["APIKEY", "KEY", "PASS", "PASSWORD", "SALT", "SECRET", "TOKEN", "USER", "USERNAME"];
 
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct UndeclaredName {
@@ -21,7 +22,7 @@ pub struct UndeclaredName {
     kind: Kind,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 enum Kind {
     Database,
     /// A key-value store or a bucket.
@@ -43,10 +44,14 @@ impl UndeclaredName {
             let kind = match (types.get(name).copied(), uses.store_method.as_deref()) {
                 (Some(Type::Optional), _) if !uses.is_demanded => continue,
                 (Some(Type::Binding(kind)), _) => kind,
-                (_, Some(method)) if is_constant(name) => Kind::of_method(method),
                 _ if uses.has_default => continue,
-                (None | Some(Type::Optional), _) if is_named(&DATABASE_WORDS) => Kind::Database,
-                (None | Some(Type::Optional), _) if is_named(&STORE_WORDS) => Kind::Store,
+                (_, Some(method)) if is_constant(name) || matches!(method, "put" | "prepare") => {
+                    Kind::of_method(method)
+                }
+                (None | Some(Type::Optional), _) if !uses.is_text && is_named(&DATABASE_WORDS) => {
+                    Kind::Database
+                }
+                (None | Some(Type::Optional), _) if !uses.is_text && is_named(&STORE_WORDS) => Kind::Store,
                 _ if uses.is_tested && !uses.is_demanded => continue,
                 (Some(Type::Text), _) if is_constant(name) && may_be_needed(name) => Kind::Secret,
                 _ if is_named(&SECRET_WORDS) => Kind::Secret,
@@ -78,35 +83,37 @@ impl UndeclaredName {
 
 impl Kind {
     fn of_method(method: &str) -> Self {
-        if matches!(method, "prepare" | "exec" | "batch") { Self::Database } else { Self::Store }
+        if matches!(method, "prepare" | "exec" | "batch" | "withSession") {
+            Self::Database
+        } else {
+            Self::Store
+        }
     }
 }
 
-/// A member's type in TypeScript, as in `DB: D1Database`.
-#[derive(Clone, Copy)]
+/// A member's type in TypeScript, as in `DB: D1Database`. Of several declarations, the greatest counts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Type {
-    Binding(Kind),
-    Text,
     Optional,
+    Text,
+    Binding(Kind),
 }
 
 fn types(sources: &str) -> BTreeMap<&str, Type> {
     static MEMBER: LazyLock<Regex> = LazyLock::new(|| {
-        Regex::new(r"(?-u)(\w+)(\??): *(D1Database|KVNamespace|R2Bucket|string)\b")
+        Regex::new(r"(?-u)(\w+)(\??): *(D1Database|KVNamespace|R2Bucket|string)\b((?: *\| *undefined)?)")
             .expect("the pattern is valid")
     });
     let mut types = BTreeMap::new();
-    for (_, [name, mark, kind]) in MEMBER.captures_iter(sources).map(|found| found.extract()) {
-        let found = match (mark, kind) {
-            ("?", _) => Type::Optional,
-            (_, "string") => Type::Text,
-            (_, "D1Database") => Type::Binding(Kind::Database),
+    for (_, [name, mark, kind, alternative]) in MEMBER.captures_iter(sources).map(|found| found.extract()) {
+        let found = match kind {
+            _ if !mark.is_empty() || !alternative.is_empty() => Type::Optional,
+            "string" => Type::Text,
+            "D1Database" => Type::Binding(Kind::Database),
             _ => Type::Binding(Kind::Store),
         };
-        // One declaration as a binding counts, whatever else has that name.
-        if !matches!(types.get(name), Some(Type::Binding(_))) {
-            types.insert(name, found);
-        }
+        let known = types.entry(name).or_insert(found);
+        *known = found.max(*known);
     }
     types
 }
@@ -175,6 +182,11 @@ mod tests {
             ("const url = env.URL_A; fetch(url)", None),
             ("page = `<script>\nAPI.get(a)</script>`", None),
             ("// env.KV.put(a, b)", None),
+            ("async fetch(request, { LINKS }) {\n  LINKS.get(a)", Some(("LINKS", Store))),
+            ("({ env: { LINKS } }) => LINKS.head(a)", Some(("LINKS", Store))),
+            ("env.links.put(a, b)", Some(("links", Store))),
+            ("env.STORE = new Map(); env.STORE.get(a)", None),
+            ("env.CACHE?.get(a); CACHE: KVNamespace | undefined", None),
         ]);
         assert_eq!(UndeclaredName::find("e.AA.get(a); e.BB.get(a)", "", "").len(), 2);
     }
@@ -186,6 +198,7 @@ mod tests {
             ("new Dialect({ database: c.env[\"TODO_D1\"] })", Some(("TODO_D1", Database))),
             ("if (!env.LINKS_KV) return fail();\nopen(env.LINKS_KV)", Some(("LINKS_KV", Store))),
             ("if (!c.env.main) fail(); drizzle(c.env.main)", Some(("main", Database))),
+            ("fetch(`https://${env.LOG_BUCKET}/`, Number(env.REDIS_DB))", None),
             ("open(env.POSTS)", Some(("POSTS", Store))),
             ("drizzle(env.MY_DB, env.FILES)", None),
             ("if (!env.FILES) {\n  throw new Error();\n}\nenv.FILES.put(a)", Some(("FILES", Store))),
@@ -200,6 +213,15 @@ mod tests {
         check(&[
             ("sign(user, c.env.JWT_SECRET)", needed),
             ("if (given === env.JWT_SECRET) admit()", needed),
+            ("if (env.JWT_SECRET !== given) refuse()", needed),
+            ("given === env.JWT_SECRET ? a : b", needed),
+            ("verify(a, env(c).JWT_SECRET) ? a : b", needed),
+            ("sign(bindings.JWT_SECRET)", needed),
+            ("const { JWT_SECRET, ...rest } = env;\nsign(JWT_SECRET)", needed),
+            ("all = { JWT_SECRET: a };\nsign(all.JWT_SECRET)", None),
+            ("if (env.JWT_SECRET !== void 0) sign(env.JWT_SECRET)", None),
+            ("let key = env.JWT_SECRET;\nkey ||= a;", None),
+            ("if (!env.JWT_SECRET) return text.slice(0, 500);", None),
             ("if (await verify(token, process.env.JWT_SECRET)) admit()", needed),
             ("const key = env.JWT_SECRET;\nif (!key) {\n  throw new Error();\n}", needed),
             ("if (!env.A || !env.JWT_SECRET) return c.json({\n  error\n}, 500);", needed),

@@ -9,8 +9,8 @@ use std::{
 use crate::{Namespace, NetworkError, nft::nft_within};
 
 pub const QUEUE_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 158, 0, 4);
-/// A listener at port 80 would keep the pod's own server from that port, so nftables maps 80 to this one.
-const PORT: u16 = 15_804;
+/// A listener at port 80 would keep the pod's own server from that port, so nftables maps 80 to this one, which is unassigned.
+const PORT: u16 = 4;
 
 /// Returns a non-blocking listener for the connections of the pod in `namespace` to port 80 of [`QUEUE_ADDRESS`].
 ///

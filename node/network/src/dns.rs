@@ -136,6 +136,10 @@ async fn handle(network: &Network, client: IpAddr, bytes: &[u8], is_tcp: bool) -
             return resolver::records(zone, &format!("{SERVICE}.{NAMESPACE}.svc.{}", zone.domain()));
         }
         if name == "queue.naru.internal" {
+            // Without Naru's listener, the pod's own server would get the message, and might respond with 200.
+            if !network.shared.queue_senders.lock().contains(&client) {
+                return Records::NoSuchName;
+            }
             return Records::Found(vec![Known::Address(naru_host_network::QUEUE_ADDRESS.into())]);
         }
         resolver::records(zone, name)

@@ -44,7 +44,7 @@ mod upstream_dns; // The DNS servers for names outside the cluster.
 mod zone; // The names that one client sees.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     path::Path,
@@ -195,6 +195,8 @@ struct NetworkInner {
     policies: RwLock<Policies>,
     /// Network namespaces by pod address, for pods that have one.
     namespaces: Mutex<HashMap<Ipv4Addr, Namespace>>,
+    /// The pods in whose network namespace the runtime listens for messages.
+    queue_senders: Mutex<HashSet<IpAddr>>,
     /// Request counters by pod address.
     traffic: RwLock<AHashMap<IpAddr, Arc<Traffic>>>,
     telemetry: Telemetry,
@@ -339,8 +341,14 @@ impl Network {
 
     pub fn release(&self, address: Ipv4Addr) {
         self.shared.traffic.write().remove(&address.into());
+        self.shared.queue_senders.lock().remove(&address.into());
         self.end_policies(address);
         self.pods().release(address);
+    }
+
+    /// Makes DNS resolve `queue.naru.internal` for this pod, until its address is released.
+    pub fn add_queue_sender(&self, address: IpAddr) {
+        self.shared.queue_senders.lock().insert(address);
     }
 
     /// The node's primary address, which `hostNetwork` pods share.

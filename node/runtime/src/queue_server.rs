@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
-use hyper_util::rt::TokioIo;
+use hyper_util::rt::{TokioIo, TokioTimer};
 use naru_data_client::{
     DataService,
     queues::{MAX_BODY_BYTES, sender::Sender},
@@ -28,6 +28,7 @@ const MAX_CONNECTIONS: usize = 32;
 const MAX_HEAD_BYTES: usize = 16 << 10;
 /// The time for a request and its response. The data store's client gives up earlier.
 const TIMEOUT: Duration = Duration::from_mins(1);
+const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCEPT_DELAY: Duration = Duration::from_millis(50);
 /// The annotation of a pod whose Worker sends through its sidecar. The Worker's `fetch` must not reach the queues.
 const WORKERD: &str = "deploy.naru.dev/workerd";
@@ -54,6 +55,7 @@ impl Pods {
         let start = async || -> Result<_, Box<dyn Error + Send + Sync>> {
             let namespace = sandbox.namespace.get().filter(|_| sandbox.own_address.is_some());
             let listener = listen_for_messages(namespace.ok_or("the pod is in the host's network")?).await?;
+            self.network.add_queue_sender(sandbox.address);
             if has_send_to {
                 host.prepare_key_value();
             }
@@ -86,6 +88,7 @@ impl QueueServer {
         let service = service_fn(|request| self.respond(request));
         let mut builder = http1::Builder::new();
         builder.keep_alive(false).half_close(true).max_buf_size(MAX_HEAD_BYTES);
+        builder.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
         builder.serve_connection(TokioIo::new(stream), service).await
     }
 

@@ -120,7 +120,7 @@ async fn a_pod_that_may_reach_nothing_else_sends_messages_also_after_the_runtime
         kubectl.run(&["exec", pod, "--", "wget", "-qO-", "--post-data=a", "http://queue.naru.internal/mail"])
     };
     assert!(send("shop").ok().starts_with(r#"{"id":"#));
-    assert!(send("other").refused().contains("Connection refused"));
+    assert!(send("other").refused().contains("bad address"));
 
     let pid = fs::read_to_string(linux.cluster.data_dir().join("nodes/naru/runtime/runtime.pid")).unwrap();
     signal(pid.trim().parse().unwrap(), Signal::KILL);

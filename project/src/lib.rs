@@ -48,7 +48,7 @@ pub use advice::{
 pub use build::{Artifact, BuildMode, BuildOptions, Builder, DrizzleConfig, LinuxTarget};
 pub use environment::{EnvironmentError, environment_namespace};
 pub use flags::{DeploymentArgs, EnvironmentArgs, ProgramArgs, variable};
-pub use members::{Member, MembersError, has_members, open_members};
+pub use members::{Member, MembersError, commit_of_members, has_members, open_members};
 pub use name::service_name;
 pub use naru_wasm_spin::NATS_URL;
 pub use needs::{

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::{
+    build::git,
     manifest::naru_toml::{FILE_NAME, ProjectFile},
     needs::Source,
 };
@@ -36,12 +37,21 @@ pub enum MembersError {
 /// # Errors
 /// If a member is no project or is wrong, leads back to a list that has it, or has the name of another.
 pub fn open_members(path: &Path, environment: Option<&str>) -> anyhow::Result<Option<Vec<Member>>> {
-    let dir = if path.ends_with(FILE_NAME) { path.parent().unwrap_or(path) } else { path };
-    let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
+    let dir = dir_of(path);
     let Some(listed) = listed_in(dir)? else { return Ok(None) };
     let mut members = Vec::new();
     add(dir, &listed, environment, &mut vec![dir.canonicalize()?], &mut members)?;
     Ok(Some(members))
+}
+
+/// The commit of the repository that has the list of members at `path`. A member may be in another one.
+pub async fn commit_of_members(path: &Path) -> Option<String> {
+    git::head(dir_of(path)).await
+}
+
+fn dir_of(path: &Path) -> &Path {
+    let dir = if path.ends_with(FILE_NAME) { path.parent().unwrap_or(path) } else { path };
+    if dir.as_os_str().is_empty() { Path::new(".") } else { dir }
 }
 
 /// Whether the `naru.toml` in `dir` lists members.

@@ -18,6 +18,7 @@ mod history;
 mod lifecycle; // `naru restart`, `stop` and `start`.
 mod logins; // Checks new logins.
 mod logs;
+mod member_commits; // The commits at which members were deployed together.
 mod older_stores; // Key-value stores that an application has taken over.
 mod port_forward; // The way to an application whose URL does not work from here.
 mod progress; // Interprets an Application's status. Pure.

@@ -1,25 +1,23 @@
 //! `naru rollback`: writes a version that has served before into the spec, of one application or of each member.
 
+mod members; // Finds the members of a commit, and their versions.
 mod private_files; // Stops a rollback that would publish them.
 
 use std::{collections::BTreeSet, path::Path};
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use naru_application::{
-    Application, Exposure, ProgramKind,
+    Application, Exposure, ProgramKind, VersionRecord,
     claim::patched_stores,
     commits,
     names::FILE_KEYS,
+    queue::Queue,
     rollback::{record_return, replaced_canary, target},
 };
-use naru_project::Member;
 use serde_json::json;
 
-use super::{api::ApplicationApi, logins, progress::Goal, rollout, unkept_files, withdrawal};
-use crate::{
-    args::{RollbackArgs, TargetArgs},
-    output,
-};
+use super::{api::ApplicationApi, logins, member_commits, progress::Goal, rollout, unkept_files, withdrawal};
+use crate::{args::RollbackArgs, output, queue::owners, retry::retry};
 
 /// A rollback that has passed all checks.
 struct Rollback {
@@ -34,17 +32,21 @@ pub async fn rollback(args: RollbackArgs) -> anyhow::Result<()> {
         (None, Some(_)) => naru_project::open_members(Path::new("."), flags.cluster.environment.as_deref())?,
         _ => None,
     };
-    let applications = match members.zip(args.commit.as_deref()) {
-        Some((members, commit)) => members_at(commit, members, &flags).await?,
-        None => {
-            let api = ApplicationApi::connect(&flags).await?;
-            let current = rollout::observed(&api, api.existing().await?).await?;
-            vec![(api, current)]
-        }
-    };
     let mut rollbacks = Vec::new();
-    for (api, current) in applications {
-        rollbacks.push(prepare(&args, api, current).await?);
+    if let Some((members, commit)) = members.zip(args.commit.as_deref()) {
+        for (api, current, number) in members::at_commit(commit, &members, &flags).await? {
+            rollbacks.push(prepare(&args, api, current, Some(number)).await?);
+        }
+    } else {
+        let api = ApplicationApi::connect(&flags).await?;
+        let current = rollout::observed(&api, api.existing().await?).await?;
+        let at_commit = args.commit.as_deref().map(|commit| {
+            let record = member_commits::version_at(&current, commit)
+                .or_else(|| commits::version_at(&current, commit));
+            record.map(|record| record.number).with_context(|| no_version(&api, commit))
+        });
+        let number = at_commit.transpose()?.or(args.to);
+        rollbacks.push(prepare(&args, api, current, number).await?);
     }
     // The reverse of a deployment's order: callers go back before the members that they call.
     rollbacks.reverse();
@@ -60,49 +62,41 @@ pub async fn rollback(args: RollbackArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The deployed members, without those that were added after `commit`. Deleting these would lose their secrets, so they stay.
-async fn members_at(
-    commit: &str,
-    members: Vec<Member>,
-    flags: &TargetArgs,
-) -> anyhow::Result<Vec<(ApplicationApi, Application)>> {
-    let mut deployed = Vec::new();
-    for Member { name, .. } in members {
-        let api = ApplicationApi::connect(&TargetArgs { app: Some(name.clone()), ..flags.clone() }).await?;
-        match api.read().await? {
-            Some(stored) => deployed.push((rollout::observed(&api, stored).await?, api)),
-            None => eprintln!("naru: {name} is not deployed, and a rollback does not create it"),
-        }
-    }
-    ensure!(!deployed.is_empty(), "nothing was changed, because no member is deployed: run `naru deploy`");
-    let all: Vec<_> = deployed.iter().map(|(application, _)| application).collect();
-    let are_newer: Vec<_> = all.iter().map(|member| commits::is_added_after(member, commit, &all)).collect();
-    let mut older = Vec::new();
-    for ((application, api), is_newer) in deployed.into_iter().zip(are_newer) {
-        if is_newer {
-            let (name, arguments) = (&api.application.name, api.application.arguments());
-            eprintln!(
-                "naru: {name} was added after that commit, and stays as it is: `naru delete {arguments}` removes it"
-            );
-        } else {
-            older.push((api, application));
-        }
-    }
-    Ok(older)
+fn no_version(api: &ApplicationApi, commit: &str) -> String {
+    format!(
+        "nothing was changed, because the history of {} has no good version of the commit {commit}: see `naru history {}`, \
+         or check that commit out and deploy it",
+        api.application.name,
+        api.application.arguments()
+    )
 }
 
-async fn prepare(args: &RollbackArgs, api: ApplicationApi, current: Application) -> anyhow::Result<Rollback> {
+/// A rollback restores no queue, so the version could fail each request that sends.
+async fn check_queues(api: &ApplicationApi, record: &VersionRecord) -> anyhow::Result<()> {
+    if record.version.send_to.is_empty() {
+        return Ok(());
+    }
+    let queues = api.namespaced::<Queue>();
+    let deployed = retry(|| owners::deployed(&queues)).await.context("cannot list the Queues")?;
+    let Some(missing) = record.version.send_to.values().find(|queue| !deployed.contains(*queue)) else {
+        return Ok(());
+    };
+    bail!(
+        "cannot roll {} back: version {} sends to the queue {missing}, which no longer exists; deploy its owner with that \
+         queue first, or check the earlier commit out and deploy it",
+        api.application.name,
+        record.number
+    )
+}
+
+/// Without a `number`, it returns to the previous version.
+async fn prepare(
+    args: &RollbackArgs,
+    api: ApplicationApi,
+    current: Application,
+    number: Option<i64>,
+) -> anyhow::Result<Rollback> {
     let name = &api.application.name;
-    let at_commit = args.commit.as_ref().map(|commit| {
-        commits::version_at(&current, commit).map(|record| record.number).with_context(|| {
-            format!(
-                "nothing was changed, because the history of {name} has no good version of the commit {commit}: see `naru \
-                 history {}`; --app chooses one member",
-                api.application.arguments()
-            )
-        })
-    });
-    let number = at_commit.transpose()?.or(args.to);
     let record = target(&current, number).with_context(|| format!("cannot roll {name} back"))?;
     let canary = replaced_canary(&current).filter(|_| number.is_none());
     let record = canary.map_or(record, |(record, _)| record);
@@ -117,6 +111,9 @@ async fn prepare(args: &RollbackArgs, api: ApplicationApi, current: Application)
     );
     if let Some(serving) = serving.filter(|_| canary.is_none()) {
         private_files::check(&api, record, serving).await?;
+    }
+    if serving.is_none_or(|serving| serving.version.send_to != record.version.send_to) {
+        check_queues(&api, record).await?;
     }
     let (mut wanted, mut notes) = (current.clone(), Vec::new());
     (wanted.spec.version, wanted.spec.canary) = (record.version.clone(), canary.map(|(_, share)| share));

@@ -54,11 +54,10 @@ const versionTraffic = (status, record, end) => ({ ...record, ...summarize(recor
 export const tracksOf = ({ namespace, application }, rows) =>
   rows.filter((row) => row.namespace === namespace && row.application?.name === application.name);
 
-/** The other applications of the namespace that were last deployed at the same commit, as the members of a project are. */
+/** The applications that were last deployed together with this one, as members of one project. */
 export function otherMembers({ namespace, application }, rows) {
-  const hash = (commit) => commit?.replace(/-dirty$/, '');
-  const isMember = (other) => !other.isCanary && other.name !== application.name && hash(other.commit) === hash(application.commit);
-  return application.commit ? rows.filter((row) => row.namespace === namespace && row.application && isMember(row.application)) : [];
+  const isMember = (other) => !other.isCanary && other.name !== application.name && other.project === application.project;
+  return application.project ? rows.filter((row) => row.namespace === namespace && row.application && isMember(row.application)) : [];
 }
 
 /** The `{ who, namespace }` that `naru access grant` was given, if the user is one of the accounts that it creates. */

@@ -73,9 +73,9 @@ test('only a public URL is a link', () => {
   assert.equal(href('javascript://web', true), undefined);
 });
 
-test('the members of a project have one commit and one namespace', () => {
-  const others = [{ name: 'orders', commit: 'abcd-dirty' }, { name: 'blog', commit: 'ef01' }, { namespace: 'other', commit: 'abcd' }];
-  const all = rows({ statuses: [{ commit: 'abcd' }, ...others, { name: 'one' }, { name: 'two' }].map(status) });
+test('the members of a project have one key and one namespace', () => {
+  const others = [{ name: 'orders', project: 'abcd' }, { name: 'blog', project: 'ef01' }, { namespace: 'other', project: 'abcd' }];
+  const all = rows({ statuses: [{ project: 'abcd' }, ...others, { name: 'one' }, { name: 'two' }].map(status) });
   assert.deepEqual(all.map((row) => otherMembers(row, all).map(({ name }) => name).join()), ['orders', 'web', '', '', '', '']);
 });
 

@@ -10,7 +10,9 @@
 //! - Registry and admission have no trait between them. There is one admission chain, a trait would box its futures on every write,
 //!   and quotas are written in the object's own transaction. Admission gets the store and the catalog, never the registry.
 //! - `images` is the cluster's image store. A namespace's images are entries of it, told apart by their names, and the leader
-//!   collects them (docs/concepts/decisions/namespaced-images.md).
+//!   collects them (docs/concepts/decisions/applications.md). Their limit is an annotation of the Namespace, because a ResourceQuota
+//!   would report unused images as used, although they make way for new ones.
+//! - The group `telemetry.naru.dev` is not in discovery: tools that list every resource would query all nodes for nothing.
 //! - Metrics have no global registry: `naru-plane` makes one, and this crate serves it.
 //!
 //! Specification: <https://kubernetes.io/docs/reference/using-api/api-concepts/>

@@ -1,10 +1,9 @@
 //! The rows of `naru status` as the API serves them, with the facts that the console shows beside each.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+
 use jiff::Timestamp;
-use naru_application::{
-    Application, Exposure, ProgramKind, Version,
-    names::{COMMITS, PROCESS},
-};
+use naru_application::{Application, Exposure, ProgramKind, Version, commits, names::PROCESS};
 use naru_model::Object as _;
 use serde::Serialize;
 
@@ -25,8 +24,8 @@ pub struct ListedTrack {
     created_at: Option<Timestamp>,
     is_public: bool,
     engine: Option<Engine>,
-    /// The commit at which it was last deployed. The members of a project have the same.
-    commit: Option<String>,
+    /// A key that the members of one project have in common, within one response.
+    project: Option<String>,
 }
 
 /// The program that runs a version.
@@ -51,9 +50,7 @@ pub fn listed_tracks(objects: &NamespaceObjects) -> Vec<ListedTrack> {
             is_public: application
                 .is_some_and(|found| found.spec.expose.unwrap_or_default() == Exposure::Public),
             engine: serving.and_then(|(application, record)| engine(application, &record.version)),
-            commit: serving.and_then(|(application, record)| {
-                kept_at(application, record.number).or_else(|| record.version.commit.clone())
-            }),
+            project: application.and_then(project),
             row,
         }
     };
@@ -69,15 +66,15 @@ fn engine(application: &Application, version: &Version) -> Option<Engine> {
     })
 }
 
-/// The latest commit that has left a member's version as it was.
-fn kept_at(application: &Application, number: i64) -> Option<String> {
-    let list = application.metadata.annotations.as_ref()?.get(COMMITS)?;
-    let commits: Vec<(String, i64)> = serde_json::from_str(list).ok()?;
-    commits.into_iter().rfind(|(_, version)| *version == number).map(|(commit, _)| commit)
+/// The names themselves would make a list's size quadratic.
+fn project(application: &Application) -> Option<String> {
+    let members = commits::periods(application).pop()?.members;
+    Some(format!("{:x}", BuildHasherDefault::<DefaultHasher>::default().hash_one(members)))
 }
 
 #[cfg(test)]
 mod tests {
+    use naru_application::names::COMMITS;
     use serde_json::{Value, json};
 
     use super::*;
@@ -105,8 +102,13 @@ mod tests {
     }
 
     #[test]
-    fn an_unchanged_member_has_the_commit_of_the_last_deployment() {
-        let check = |kept| listed(&json!({ "commit": "aaaa" }), (COMMITS, kept)).commit.unwrap();
-        assert_eq!([check("[]"), check(r#"[["bbbb",1],["cccc",1],["dddd",2]]"#)], ["aaaa", "cccc"]);
+    fn members_have_one_key_until_one_of_them_leaves() {
+        let key = |periods: &[&[&str]]| {
+            let periods = periods.iter().map(|members| json!({ "members": members, "commits": [] }));
+            listed(&json!({}), (COMMITS, &json!(Vec::from_iter(periods)).to_string())).project
+        };
+        assert_eq!(key(&[]), None);
+        assert_eq!(key(&[&["a"], &["a", "b"]]), key(&[&["b", "a"]]));
+        assert_ne!(key(&[&["a", "b"], &["a"]]), key(&[&["a", "b"]]));
     }
 }

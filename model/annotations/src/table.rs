@@ -182,7 +182,7 @@ pub const SETTINGS: &[Setting] = &[
     own("deploy.naru.dev/environment", Field::Annotation, APPLICATION, "The `--environment` of `naru deploy`, as a JSON list with one name."),
     own("deploy.naru.dev/project", Field::Annotation, APPLICATION, "The name of the project, if the application has another."),
     own("deploy.naru.dev/bound-stores", Field::Annotation, APPLICATION, "The key-value stores behind a Worker's bindings, by which `naru deploy` notices a renamed one."),
-    own("deploy.naru.dev/commits", Field::Annotation, APPLICATION, "The commits at which a member was deployed, with its versions, for `naru rollback --commit`."),
+    own("deploy.naru.dev/commits", Field::Annotation, APPLICATION, "The members of its project, and the commits at which they were deployed, for `naru rollback --commit`."),
     own("deploy.naru.dev/server-files", Field::Annotation, APPLICATION, "Says that it is a server whose databases must be in its volumes."),
     own("deploy.naru.dev/unread-variables", Field::Annotation, APPLICATION, "The variables that would have no effect on the image."),
     own("deploy.naru.dev/deleted-classes", Field::Annotation, APPLICATION, "The deleted classes of Durable Objects, whose data no new class must get."),

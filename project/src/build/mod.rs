@@ -10,7 +10,7 @@ mod cargo;
 mod command; // A shell command of the user's.
 mod dockerfile;
 mod drizzle; // Generates the migrations of a Worker that has none.
-mod git;
+pub(crate) mod git;
 mod interpreter; // Builds an interpreter once for all projects.
 mod javascript;
 mod javascript_interpreter;

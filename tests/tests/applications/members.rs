@@ -81,21 +81,24 @@ async fn members_are_deployed_and_go_back_as_one() {
     commit(&project);
     project.naru(&["deploy", "--timeout", "8m"]).ok();
     assert_eq!(site.get("/").await, "web 2, orders 3 for web");
-    project.write("naru.toml", "members = ['web', 'orders', 'docs', 'blog']");
+    // Today's list lacks a member of that commit, and has one that is not deployed.
+    project.write("naru.toml", "members = ['web', 'docs', 'blog']");
     project.write("blog/index.html", "blog");
     let refusal = project.naru(&["rollback", "--commit", "0000000"]).refused();
-    assert!(refusal.contains("no good version of the commit"), "{refusal}");
+    assert!(refusal.contains("not deployed together at the commit"), "{refusal}");
     for _ in 0..2 {
         let rollback = project.naru(&["rollback", "--commit", &second]);
-        for note in ["docs was added after that commit", "blog is not deployed"] {
-            assert!(rollback.stderr.contains(note), "{}", rollback.stderr);
-        }
+        assert!(rollback.stderr.contains("docs was no member at that commit"), "{}", rollback.stderr);
         rollback.ok();
         assert_eq!(site.get("/").await, "web 1, orders 2 for web");
     }
+    project.write("naru.toml", "members = ['web', 'orders']");
     project.naru(&["stop", "web"]).ok();
     let refusal = project.naru(&["deploy"]).refused();
     assert!(refusal.contains("nothing was deployed, because web is stopped"), "{refusal}");
+    project.naru(&["delete", "orders"]).ok();
+    let refusal = project.naru(&["rollback", "--commit", &second]).refused();
+    assert!(refusal.contains("the member orders of that commit is deleted"), "{refusal}");
 }
 
 #[tokio::test]

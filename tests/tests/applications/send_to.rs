@@ -76,12 +76,17 @@ async fn deployed_applications_send_to_the_queues_that_they_name() {
     project.naru(&["start", "--app", "mailer"]).ok();
     arrives("/last", log).await;
 
+    project.write("js/naru.toml", "");
+    project.write("js/index.js", "export default { fetch: () => new Response() }");
+    project.naru(&["deploy", "js"]).ok();
     project.naru(&["delete", "mailer"]).ok();
     eventually("messages without a consumer are refused", async || {
         let response = sites[2].get("/").await;
         if response.starts_with("404") { Ok(()) } else { Err(response) }
     })
     .await;
+    let refusal = project.naru(&["rollback", "--app", "js"]).refused();
+    assert!(refusal.contains("sends to the queue mailer.mail, which no longer exists"), "{refusal}");
 }
 
 #[tokio::test]

@@ -4,7 +4,10 @@
 
 mod queues; // The queues that members send to.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use naru_application::{
@@ -23,7 +26,7 @@ use super::{Connection, Prepared, Writes, prepare, writes};
 use crate::{
     application::{
         api::{self, ApplicationApi},
-        delete,
+        delete, member_commits,
         progress::Goal,
         rollout, withdrawal,
     },
@@ -36,6 +39,13 @@ struct Change<'a> {
     api: &'a ApplicationApi,
     before: Option<&'a Application>,
     written: Application,
+}
+
+/// A member that serves.
+struct Outcome<'a> {
+    prepared: &'a Prepared,
+    application: Application,
+    report: Value,
 }
 
 pub async fn deploy(
@@ -52,6 +62,7 @@ pub async fn deploy(
         "this project has members, and a flag with a setting, a name or a canary is for one application: put the setting into \
          a member's naru.toml, or deploy that member's directory"
     );
+    let commit = naru_project::commit_of_members(Path::new(&args.source)).await;
     let mut all = interrupt
         .run_until_cancelled(prepare_all(args, connection, members))
         .await
@@ -75,8 +86,8 @@ pub async fn deploy(
             && !login_services.contains(application.name())
     });
     let (mut changes, mut early_queues) = (Vec::new(), EarlyQueues::default());
-    let reports = match roll_out_all(&all, &mut changes, &mut early_queues, interrupt).await {
-        Ok(reports) => reports,
+    let outcomes = match roll_out_all(&all, &mut changes, &mut early_queues, interrupt).await {
+        Ok(outcomes) => outcomes,
         Err(error) if interrupt.is_cancelled() => {
             return Err(error.context("some members may be changed, and others not: repeat the command"));
         }
@@ -88,6 +99,9 @@ pub async fn deploy(
             return Err(error);
         }
     };
+    let recorded = record(commit.as_deref(), &outcomes, args.no_build).await;
+    recorded.context("all members serve, but a rollback could not return here: repeat the command")?;
+    let reports: Vec<_> = outcomes.into_iter().map(|outcome| outcome.report).collect();
     if args.output.is_some() {
         return output::say(format_args!("{:#}", json!({ "members": reports })));
     }
@@ -137,29 +151,32 @@ fn check_addresses<'a>(applications: impl Iterator<Item = &'a Application>) -> a
     Ok(())
 }
 
-/// Returns the reports, once all members serve.
 async fn roll_out_all<'a>(
     all: &'a [Prepared],
     changes: &mut Vec<Change<'a>>,
     early_queues: &mut EarlyQueues<'a>,
     interrupt: &CancellationToken,
-) -> anyhow::Result<Vec<Value>> {
+) -> anyhow::Result<Vec<Outcome<'a>>> {
     interrupt.run_until_cancelled(early_queues.create(all)).await.context("interrupted")??;
-    let mut reports = Vec::new();
+    let mut outcomes = Vec::new();
     for prepared in queues::in_order(all) {
-        reports.push(roll_out(prepared, changes, interrupt).await?);
+        outcomes.push(roll_out(prepared, changes, interrupt).await?);
     }
-    Ok(reports)
+    Ok(outcomes)
 }
 
-/// Returns the report, once the member serves.
 async fn roll_out<'a>(
     prepared: &'a Prepared,
     changes: &mut Vec<Change<'a>>,
     interrupt: &CancellationToken,
-) -> anyhow::Result<Value> {
+) -> anyhow::Result<Outcome<'a>> {
     let (api, before) = (prepared.api(), prepared.before.as_ref());
-    let unchanged = before.filter(|before| !prepared.writes.changes(before));
+    let unchanged = before.filter(|before| {
+        // `--timeout` is only for a rollout.
+        let mut before = (*before).clone();
+        before.spec.progress_deadline_seconds = prepared.writes.application.spec.progress_deadline_seconds;
+        !prepared.writes.changes(&before)
+    });
     let (application, secrets_version) = if let Some(before) = unchanged {
         (before.clone(), None)
     } else {
@@ -171,12 +188,30 @@ async fn roll_out<'a>(
     let goal =
         Goal { written: &application, secrets_version: secrets_version.as_deref(), is_version_fixed: true };
     let served = rollout::complete(api, &goal, None).await?;
-    if let Some(list) =
-        prepared.commit.as_deref().and_then(|commit| commits::record(&served.application, commit))
-    {
-        api.patch(&served.application, json!({ "metadata": { "annotations": { COMMITS: list } } })).await?;
+    Ok(Outcome { prepared, report: served.report(unchanged.is_none()), application: served.application })
+}
+
+/// Gives each member the names of all, and the commit if they are built from that. An earlier build may be of another one.
+async fn record(mut commit: Option<&str>, all: &[Outcome<'_>], is_prebuilt: bool) -> anyhow::Result<()> {
+    let is_committed = |outcome: &Outcome<'_>, commit: &str| {
+        let own = outcome.prepared.commit.as_deref();
+        if is_prebuilt { own == Some(commit) } else { own.is_none_or(commits::is_hash) }
+    };
+    if let Some(commit) = commit.take_if(|commit| !all.iter().all(|outcome| is_committed(outcome, commit))) {
+        eprintln!(
+            "naru: the members differ from the commit {commit}, so `naru rollback --commit` cannot return here"
+        );
     }
-    Ok(served.report(unchanged.is_none()))
+    let names = all.iter().map(|outcome| outcome.application.name().to_owned()).collect();
+    for Outcome { prepared, application, .. } in all {
+        if let Some(list) = member_commits::record(application, commit, &names) {
+            prepared
+                .api()
+                .patch(application, json!({ "metadata": { "annotations": { COMMITS: list } } }))
+                .await?;
+        }
+    }
+    Ok(())
 }
 
 /// Undoes all changes, the last one first. Returns the command's error, which says what became of them.

@@ -10,7 +10,7 @@ const routes = {
   async "/"(env) {
     const visit = Number(await env.VISITS.get("count")) + 1;
     await env.VISITS.put("count", String(visit));
-    return `${env.STAGE}, ${env.ADDED}, visit ${visit}, ${env.KEY}`;
+    return `${env.STAGE}, ${env.ADDED}, visit ${visit}, ${env.KEY ?? "no key"}`;
   },
   "/rules": async () => `${terms} ${bytes instanceof ArrayBuffer && new Uint8Array(bytes)}`,
   "/service": async (env) => (await env.AUTH.fetch("https://notes/")).text(),

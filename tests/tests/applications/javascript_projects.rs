@@ -117,7 +117,7 @@ async fn each_environment_runs_the_output_of_the_projects_own_build_with_its_own
 
     let live = project.deploy(&[]);
     // The first request of each deployment is a visit, and a new secret makes none.
-    assert_eq!(live.get("/").await, "live, built, visit 2, undefined");
+    assert_eq!(live.get("/").await, "live, built, visit 2, no key");
     assert_eq!(live.get("/rules").await, "# Terms 0,255");
     assert_eq!(live.get("/page.txt").await, "static");
     assert_eq!(live.get("/waived").await, "undefined");
@@ -127,7 +127,7 @@ async fn each_environment_runs_the_output_of_the_projects_own_build_with_its_own
     let staging = project.deploy(&["--environment", "staging", "--no-build"]);
     project.naru(&["secret", "set", "KEY=test", "--environment", "staging"]).ok();
     assert_eq!(staging.get("/").await, "staging, built, visit 2, test");
-    assert_eq!(staging.get("/service").await, "auth, built, visit 2, undefined");
+    assert_eq!(staging.get("/service").await, "auth, built, visit 2, no key");
     assert_eq!(staging.get("/service-url").await, ["https://shop.example:8443/url?a"; 2].join(" "));
     assert!(project.naru(&["deploy", "--no-build"]).refused().contains("built for `env.staging`"));
 }

@@ -87,11 +87,13 @@ async function aStoppedApplicationIsNotFailing(pages, url) {
   assert.match(await call(url, 'trap'), /^500/);
   await agree(pages, ['failing'], ['serving']);
   await see(row(pages.list, 'shop'), /for \d+ s or more/);
-  const pod = kubectl('get', 'pods', '-n', 'acme', '-l', 'app.kubernetes.io/instance=shop', '-o', 'name');
-  kubectl('patch', '-n', 'acme', pod, '--type=merge', '-p', '{"metadata":{"finalizers":["example.com/hold"]}}');
-  patch({ stopped: true, podTemplatePatch: { spec: { schedulingGates: [{ name: 'example.com/hold' }] } } });
+  // A task that is never scheduled keeps the application from being stopped.
+  const hold = { spec: { schedulingGates: [{ name: 'example.com/hold' }] } };
+  const labels = 'app.kubernetes.io/managed-by=naru-task,app.kubernetes.io/instance=shop';
+  kubectl('run', '-n', 'acme', 'task', '--image=task', `--labels=${labels}`, `--overrides=${JSON.stringify(hold)}`);
+  patch({ stopped: true, podTemplatePatch: hold });
   await agree(pages, ['stopping'], ['waiting', 'stopped']);
-  kubectl('patch', '-n', 'acme', pod, '--type=merge', '-p', '{"metadata":{"finalizers":null}}');
+  kubectl('delete', 'pod', '-n', 'acme', 'task');
   await agree(pages, ['stopped'], ['waiting', 'stopped']);
 }
 

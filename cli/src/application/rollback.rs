@@ -1,5 +1,6 @@
 //! `naru rollback`: writes a version that has served before into the spec, of one application or of each member.
 
+mod handlers; // Restores queues and schedules.
 mod members; // Finds the members of a commit, and their versions.
 mod private_files; // Stops a rollback that would publish them.
 
@@ -7,7 +8,7 @@ use std::{collections::BTreeSet, path::Path};
 
 use anyhow::{Context as _, bail, ensure};
 use naru_application::{
-    Application, Exposure, ProgramKind, VersionRecord,
+    Application, ApplicationSpec, Exposure, ProgramKind, VersionRecord,
     claim::patched_stores,
     commits,
     names::FILE_KEYS,
@@ -71,7 +72,7 @@ fn no_version(api: &ApplicationApi, commit: &str) -> String {
     )
 }
 
-/// A rollback restores no queue, so the version could fail each request that sends.
+/// A rollback restores no queue of another application, so the version could fail each request that sends.
 async fn check_queues(api: &ApplicationApi, record: &VersionRecord) -> anyhow::Result<()> {
     if record.version.send_to.is_empty() {
         return Ok(());
@@ -87,6 +88,21 @@ async fn check_queues(api: &ApplicationApi, record: &VersionRecord) -> anyhow::R
         api.application.name,
         record.number
     )
+}
+
+/// The next deployment of a naru.toml without what the rollback has restored must remove it again.
+fn record_restored_keys(current: &Application, wanted: &mut Application) {
+    let keys = |spec: &ApplicationSpec| {
+        [("logins", spec.logins.len()), ("queues", spec.queues.len()), ("schedules", spec.schedules.len())]
+            .into_iter()
+            .filter_map(|(key, entries)| (entries > 0).then(|| key.to_owned()))
+            .collect::<BTreeSet<_>>()
+    };
+    let restored = &keys(&wanted.spec) - &keys(&current.spec);
+    if !restored.is_empty() {
+        let all = json!(&current.recorded(FILE_KEYS) | &restored).to_string();
+        wanted.metadata.annotations.get_or_insert_default().insert(FILE_KEYS.into(), all);
+    }
 }
 
 /// Without a `number`, it returns to the previous version.
@@ -133,11 +149,9 @@ async fn prepare(
         let checked = logins::check(&api, Some(&current), &wanted, &BTreeSet::new()).await;
         checked.with_context(|| format!("cannot roll {name} back"))?;
         withdrawal::record(&current.spec, &mut wanted);
-        // The next deployment of a naru.toml without logins must remove them again.
-        let mut keys = current.recorded(FILE_KEYS);
-        keys.extend(current.spec.logins.is_empty().then(|| "logins".to_owned()));
-        wanted.metadata.annotations.get_or_insert_default().insert(FILE_KEYS.into(), json!(keys).to_string());
     }
+    notes.extend(handlers::restore(name, &mut wanted.spec, record));
+    record_restored_keys(&current, &mut wanted);
     record_return(&mut wanted, record);
     let is_serving = current.status.as_ref().is_some_and(|status| status.version == Some(record.number));
     if !is_serving || current.spec.canary.is_some() {

@@ -76,15 +76,25 @@ async fn deployed_applications_send_to_the_queues_that_they_name() {
     project.naru(&["start", "--app", "mailer"]).ok();
     arrives("/last", log).await;
 
+    // A rollback brings back a queue that has been renamed.
+    let renamed = json!({ "name": "mailer", "main": "index.js", "queues": { "consumers": [{ "queue": "post" }] } });
+    project.write("mailer/wrangler.json", &renamed.to_string());
+    project.write("mailer/index.js", &MAILER.replace("got", "has"));
+    project.naru(&["deploy", "mailer"]).ok();
+    let is_refused = async || {
+        let response = sites[2].get("/").await;
+        if response.starts_with("404") { Ok(()) } else { Err(response) }
+    };
+    eventually("the old name is gone", is_refused).await;
+    project.naru(&["rollback", "--app", "mailer"]).ok();
+    assert_eq!(sites[2].get("/again").await, "202");
+    arrives("/again", log).await;
+
     project.write("js/naru.toml", "");
     project.write("js/index.js", "export default { fetch: () => new Response() }");
     project.naru(&["deploy", "js"]).ok();
     project.naru(&["delete", "mailer"]).ok();
-    eventually("messages without a consumer are refused", async || {
-        let response = sites[2].get("/").await;
-        if response.starts_with("404") { Ok(()) } else { Err(response) }
-    })
-    .await;
+    eventually("messages without a consumer are refused", is_refused).await;
     let refusal = project.naru(&["rollback", "--app", "js"]).refused();
     assert!(refusal.contains("sends to the queue mailer.mail, which no longer exists"), "{refusal}");
 }

@@ -56,6 +56,8 @@ pub fn add(
         failed_requests: false,
         default_seccomp,
         logins: Vec::new(),
+        queues: Vec::new(),
+        schedules: Vec::new(),
         version,
     });
     number

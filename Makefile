@@ -192,7 +192,7 @@ SOAK_long := $(LONG) & not test(/^(upgrade|churn)::/) & not $(OBJECTS)
 SOAK_TESTS := $(addprefix soak-,api applications workloads linux resilience long upgrade churn)
 
 # These only start other programs, and need no optimisation.
-DEV_BENCHES := $(addprefix bench-,startup projects everyday engines keyvalue data distance)
+DEV_BENCHES := $(addprefix bench-,startup projects everyday commands engines keyvalue data distance)
 # These are clients or peers themselves. The last four measure a crate in their own process, and only print their tables.
 OPTIMISED_BENCHES := $(addprefix bench-,deployment applications api http gateway wake workers linux members \
   raft_log scheduler fairness admission)
@@ -264,7 +264,7 @@ $(DEV_BENCHES): bench-%: setup-bench samples guests tools
 
 # Parts of the harness declare needs, which fails in the first tier's profile.
 $(BENCH_PARTS): export NEXTEST_PROFILE := system
-bench-projects bench-everyday bench-engines bench-distance: client-packages
+bench-projects bench-everyday bench-commands bench-engines bench-distance: client-packages
 
 $(OPTIMISED_BENCHES): bench-%: setup-bench samples guests tools
 	$(BENCH_ENV) $(CARGO_BENCH) --bench $*

@@ -309,8 +309,9 @@ install_tools() {
     micromamba create --yes --quiet --prefix "$tools/mdbook" --override-channels --channel conda-forge mdbook=$version \
       >/dev/null 2>&1 || cargo_install --version $version --root "$tools/mdbook" --no-default-features --features search mdbook
   fi
-  # The peer of the benchmarks, and so optimised. Without the other default features, it is built in half the time.
-  version=52.0.1
+  # The peer of the benchmarks, and so optimised. Without the other default features, it is built in half the time. Later versions
+  # depend on crates that the registry lacks.
+  version=50.0.1
   if [ -n "${uses[wasmtime]:-}" ] && [ "$("$tools/wasmtime/bin/wasmtime" --version 2>/dev/null)" != "wasmtime $version" ]; then
     say "building wasmtime $version for comparison, once"
     env -u CARGO_TARGET_DIR cargo install --locked --force --version $version --root "$tools/wasmtime" --no-default-features \

@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use naru_tests::{
-    bench::{Peer, Samples, Table, cpu_seconds, report, settle},
+    bench::{Peer, Samples, Table, cpu_seconds, report, settle, update_chart},
     finish,
     javascript::{JavaScriptProject, Site},
     tool,
@@ -68,6 +68,7 @@ async fn main() {
     }
     if parts.is_empty() {
         report("everyday", "make bench PARTS=everyday", &bench.table);
+        update_chart();
     } else {
         println!("{}", bench.table);
     }

@@ -75,7 +75,7 @@ struct Application {
 
 impl Application {
     fn deploy(cluster: &Cluster, name: &str, component: &Path) -> Self {
-        let wasmtime = Peer::wasmtime_serve(component, &[]);
+        let wasmtime = Peer::wasmtime_serve(component, if name == "cart" { &["-S", "keyvalue"] } else { &[] });
         let nginx = Peer::nginx_proxy(wasmtime.address, None);
         let printed = cluster.naru(&["deploy", &component.to_string_lossy(), "--name", name]).ok();
         let url = reqwest::Url::parse(printed.trim()).expect("a URL");
@@ -125,6 +125,7 @@ async fn requests(table: &mut Table) {
     let cluster = Cluster::start();
     let p2 = Application::deploy(&cluster, "p2", &sample("hello"));
     let p3 = Application::deploy(&cluster, "p3", &sample("hello-p3"));
+    let cart = Application::deploy(&cluster, "cart", &guest("cart"));
     let echo = Application::deploy(&cluster, "echo", &guest("service02"));
 
     let page = format!("{:PAGE_BYTES$}", "Hello from a file");
@@ -178,21 +179,22 @@ async fn requests(table: &mut Table) {
     ];
     for (what, goal, targets) in [
         ("WASI 0.2 through a Service, beside `wasmtime serve`", "≥ 3.5 ×", through_service(&p2)),
-        ("WASI 0.3 through a Service, beside `wasmtime serve`", "≥ 1.3 ×", through_service(&p3)),
+        ("WASI 0.3 through a Service, beside `wasmtime serve`", "≥ 1.6 ×", through_service(&p3)),
         ("WASI 0.2 at the URL of `naru deploy`, beside nginx and `wasmtime serve`", "≥ 2.5 ×", at_url(&p2)),
-        ("WASI 0.3 at the URL of `naru deploy`, beside nginx and `wasmtime serve`", "≥ 1.2 ×", at_url(&p3)),
+        ("WASI 0.3 at the URL of `naru deploy`, beside nginx and `wasmtime serve`", "≥ 2 ×", at_url(&p3)),
+        ("JSON, a key and 256 KiB with Spin's SDK, beside nginx and `wasmtime serve`", "≥ 3 ×", at_url(&cart)),
         (
             "WASI 0.2 over HTTPS, beside nginx and `wasmtime serve`",
             "",
             through_proxy(&p2, "https", secure, &p2_tls),
         ),
-        ("WASI 0.2 echoes 100 kB, beside nginx and `wasmtime serve`", "", with_body(at_url(&echo))),
+        ("WASI 0.2 echoes 100 kB, beside nginx and `wasmtime serve`", "≥ 2 ×", with_body(at_url(&echo))),
         (
             "WASI 0.2 echoes 100 kB over HTTPS, beside nginx and `wasmtime serve`",
             "",
             with_body(through_proxy(&echo, "https", secure, &echo_tls)),
         ),
-        ("a Gateway to a native server, beside nginx", "≥ 0.75 ×", to_native),
+        ("a Gateway to a native server, beside nginx", "≥ 0.9 ×", to_native),
         ("a static file of 4 kB, beside nginx behind nginx", "≥ 0.8 ×", to_file),
     ] {
         table.row(&compare(&cluster, what, goal, targets).await);

@@ -24,7 +24,7 @@
 
 use naru_wasm_capabilities::{
     Arguments, Config, Files, IncomingHttp, LinkNames, Logging, OpenTelemetry, OutgoingHttp, RateLimits,
-    Sockets,
+    Sockets, Text,
 };
 use naru_wasm_crypto::Crypto;
 pub use naru_wasm_databases::{
@@ -62,6 +62,7 @@ fn extensions() -> Extensions {
         .with::<Logging>()
         .with::<OpenTelemetry>()
         .with::<RateLimits>()
+        .with::<Text>()
         .with::<Crypto>()
         .with::<KeyValue>()
         .with::<Blobstore>()

@@ -14,7 +14,7 @@ const MAX_EVENTS: usize = 8192;
 /// Bytes of JSON kept per resource, so that large objects do not take more memory than small ones.
 const MAX_BYTES: usize = 16 << 20;
 /// Bytes of the newest events' JSON that are kept regardless of age. Other events are dropped after `LIFE`.
-const LASTING_BYTES: usize = 1 << 20;
+const LASTING_BYTES: usize = 128 << 10;
 /// The age at which events may be dropped; kube-apiserver keeps revisions for as long.
 const LIFE: Duration = Duration::from_mins(5);
 /// The minimum number of events kept, even if they exceed `MAX_BYTES`, so that there is always some history.

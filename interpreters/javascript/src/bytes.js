@@ -1,7 +1,10 @@
-// Conversions between strings and bytes. They chain built-in functions, because a loop in JavaScript is far slower.
+// Conversions between strings and bytes. They use the host or built-in functions, because a loop in JavaScript is far slower.
 
-const NOT_ASCII = /[^\0-\x7f]/;
+import utf8 from "naru:text/utf8@0.1.0";
+
 const SHORT_BYTES = 128;
+/** The characters or bytes that the host converts at a time. It takes 1 MiB, and a character has up to three bytes. */
+const PIECE = 1 << 18;
 
 /** One character for each byte. */
 export const decodeLatin1 = (bytes) =>
@@ -9,17 +12,36 @@ export const decodeLatin1 = (bytes) =>
 
 export const encodeLatin1 = (text) => Uint8Array.fromBase64(btoa(text));
 
-export const encodeUtf8 = (text) =>
-  encodeLatin1(NOT_ASCII.test(text) ? unescape(encodeURIComponent(text.toWellFormed())) : text);
+/** @type {(text: string) => Uint8Array} */
+export function encodeUtf8(text) {
+  if (text.length <= PIECE) return utf8.encode(`${text}`);
+  const splitsPair = (/** @type {number} */ end) => Number(text.codePointAt(end - 1)) > 0xffff;
+  return concat(pieces(text.length, splitsPair).map(([start, end]) => utf8.encode(text.slice(start, end))));
+}
 
-/** Keeps a byte order mark. Returns `undefined` for invalid UTF-8. */
+/**
+ * Keeps a byte order mark. Returns `undefined` for invalid UTF-8.
+ * @type {(bytes: Uint8Array) => string | undefined}
+ */
 export function decodeValidUtf8(bytes) {
-  const text = decodeLatin1(bytes);
-  try {
-    return NOT_ASCII.test(text) ? decodeURIComponent(escape(text)) : text;
-  } catch {
-    return undefined;
+  if (bytes.length <= PIECE) return utf8.decode(bytes) ?? undefined;
+  const splitsCharacter = (/** @type {number} */ end) => bytes[end] >> 6 === 0b10;
+  const texts = pieces(bytes.length, splitsCharacter).map(([start, end]) => decodeValidUtf8(bytes.subarray(start, end)));
+  return texts.includes(undefined) ? undefined : texts.join("");
+}
+
+/**
+ * The starts and ends of pieces for the host. An end moves back by up to three places while `isWithinCharacter`.
+ * @type {(length: number, isWithinCharacter: (end: number) => boolean) => number[][]}
+ */
+function pieces(length, isWithinCharacter) {
+  const ranges = [];
+  for (let start = 0, end; start < length; start = end) {
+    end = Math.min(start + PIECE, length);
+    for (let moved = 0; moved < 3 && isWithinCharacter(end); moved++) end--;
+    ranges.push([start, end]);
   }
+  return ranges;
 }
 
 export const isBufferSource = (value) => ArrayBuffer.isView(value) || value instanceof ArrayBuffer;

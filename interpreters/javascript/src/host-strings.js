@@ -24,7 +24,8 @@ function wellFormed(value) {
 
 const guardFunction = (call) =>
   function (...args) {
-    return call.apply(this, args.length === 0 ? args : wellFormed(args));
+    for (let index = 0; index < args.length; index++) args[index] = wellFormed(args[index]);
+    return call.apply(this, args);
   };
 
 /** The host's resources have the class's own prototype, so that is changed in place. */

@@ -66,8 +66,8 @@ export class Connector {
 
   /** The rows are those of the last statement. */
   #toTable(statements, results, duration) {
-    const { columns, rows, lastInsertRowid = 0 } = results.at(-1);
-    const changes = results.reduce((sum, result) => sum + Number(result.changes ?? 0), 0);
+    const { columns, rows, lastInsertRowid } = results.at(-1);
+    const changes = results.reduce((sum, result) => sum + result.changes, 0);
     this.#lastRowId = BigInt(lastInsertRowid) || this.#lastRowId;
     const meta = {
       served_by: "naru",
@@ -78,11 +78,7 @@ export class Connector {
       rows_read: rows.length,
       rows_written: changes,
     };
-    return {
-      columns: columns.map(({ name }) => name),
-      rows: rows.map((row) => row.values.map(fromSqlite)),
-      meta,
-    };
+    return { columns, rows, meta };
   }
 
   /** SQL can set the value only by writing. A temporary table is in the connection's memory. */
@@ -110,12 +106,12 @@ function withParameters({ statements, parameters }) {
 /** A single change of rows needs a transaction, too: https://sqlite.org/lang_conflict.html describes `FAIL`. */
 function runAll(connection, statements) {
   const [{ sql, parameters }] = statements;
-  if (statements.length === 1 && !ROW_CHANGE.test(sql)) return [execute(connection, sql, parameters)];
-  return callSqlite(() => connection.batch(statements));
+  if (statements.length === 1 && !ROW_CHANGE.test(sql)) return execute(connection, sql, parameters);
+  return JSON.parse(callSqlite(() => connection.batchJson(statements)));
 }
 
 function execute(connection, sql, parameters = []) {
-  return callSqlite(() => connection.execute(sql, parameters));
+  return JSON.parse(callSqlite(() => connection.executeJson(sql, parameters)));
 }
 
 function callSqlite(call) {
@@ -135,11 +131,4 @@ function toSqlite(value) {
   if (typeof value === "string") return { tag: "text", val: value };
   if (value instanceof Uint8Array) return { tag: "blob", val: value };
   return Number.isFinite(value) ? { tag: "real", val: value || 0 } : { tag: "null" };
-}
-
-function fromSqlite({ tag, val }) {
-  if (tag === "text") return val;
-  if (tag === "integer") return Number(val);
-  if (tag === "blob") return Array.from(val);
-  return tag === "real" && Number.isFinite(val) ? val : null;
 }

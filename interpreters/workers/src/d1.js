@@ -99,7 +99,10 @@ export function toResult({ columns, rows, meta }) {
 }
 
 function rowObject(columns, row) {
-  return Object.fromEntries(columns.map((name, index) => [name, row[index]]));
+  // An assignment is several times as fast, but would take this name for the prototype.
+  const object = columns.includes("__proto__") ? { ["__proto__"]: null } : {};
+  for (let index = 0; index < columns.length; index++) object[columns[index]] = row[index];
+  return object;
 }
 
 /** A string, a number, `null` or a `Uint8Array`. */

@@ -6,6 +6,8 @@ import { bytesOf, decoder, encoder, host, optionsOf, unsupported } from "./host.
 /** The host's limits. They are checked here, so that an invalid message stops its batch before any is sent. */
 const MAX_BODY_BYTES = 128 << 10;
 const MAX_DELAY_SECONDS = 14 * 24 * 3600;
+/** The messages of a batch that share a flush of the store. */
+const CONCURRENT_SENDS = 16;
 const MEDIA_TYPES = new Map([
   ["json", "application/json"],
   ["text", "text/plain;charset=UTF-8"],
@@ -25,15 +27,20 @@ export class Queue {
     await this.#post("Queue send", this.#request({ ...optionsOf("Queue send", options), body }));
   }
 
-  /** Sends one message after the other. If one fails, the error says how many have been sent. */
+  /** Sends several messages at a time. If one fails, the error says how many have been sent. */
   async sendBatch(messages, options) {
     const { delaySeconds } = optionsOf("Queue sendBatch", options);
     const requests = [...messages].map((message) =>
       this.#request({ ...message, delaySeconds: message.delaySeconds ?? delaySeconds }),
     );
     if (requests.length === 0) throw new TypeError("Queue sendBatch: there must be at least one message");
-    for (const [index, request] of requests.entries()) {
-      await this.#post(`Queue sendBatch has sent ${index} of ${requests.length} messages`, request);
+    for (let start = 0; start < requests.length; start += CONCURRENT_SENDS) {
+      const group = requests.slice(start, start + CONCURRENT_SENDS);
+      const outcomes = await Promise.allSettled(group.map((request) => this.#post("Queue sendBatch", request)));
+      const failures = outcomes.filter(({ status }) => status === "rejected");
+      if (failures.length === 0) continue;
+      const sent = `has sent ${start + group.length - failures.length} of ${requests.length} messages`;
+      throw new Error(`Queue sendBatch ${sent}: ${failures[0].reason.message.replace("Queue sendBatch: ", "")}`);
     }
   }
 

@@ -94,7 +94,7 @@ pub fn encode(store: &Store, traffic: TrafficSamples, now: Timestamp) -> String 
             (format!("naru_{kind}_request_duration_seconds"), "Time until the response began.");
         scrape.add_histograms(&name, help, &SECONDS, series);
     }
-    let workloads = store.all(now);
+    let workloads = store.current(now);
     scrape.add_websockets(workloads.iter().map(|workload| &**workload));
     let workloads = workloads.into_iter().filter_map(|workload| {
         let metrics = workload.records.lock().as_ref()?.metrics.clone();

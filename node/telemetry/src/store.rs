@@ -27,6 +27,8 @@ const BUDGET: usize = 40 << 20;
 const STEP: usize = 512;
 /// How long the records of a workload without pods are kept after the last one.
 const RETENTION: Duration = Duration::from_hours(24);
+/// How long such a workload has metrics, so that a scrape gets its last requests.
+const METRICS_RETENTION: Duration = Duration::from_mins(5);
 
 pub struct Store {
     /// Locked for a look-up or a sweep, never by requests within the budget.
@@ -86,6 +88,17 @@ impl Store {
         let mut workloads = self.workloads.lock();
         self.sweep(&mut workloads, now);
         workloads.by_name.values().cloned().collect()
+    }
+
+    /// As [`Self::all`], but only those that have a pod, or have just been active.
+    pub fn current(&self, now: Timestamp) -> Vec<Arc<Workload>> {
+        let is_recent = |records: &Records| now.since(records.last_active_at) < METRICS_RETENTION;
+        let is_current = |workload: &&Arc<Workload>| {
+            Arc::strong_count(workload) > 1 || workload.records.lock().as_deref().is_some_and(is_recent)
+        };
+        let mut workloads = self.workloads.lock();
+        self.sweep(&mut workloads, now);
+        workloads.by_name.values().filter(is_current).cloned().collect()
     }
 
     /// Changes the records of a workload, and keeps the node within its budget.

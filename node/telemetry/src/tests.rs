@@ -138,6 +138,19 @@ fn a_failure_outlives_its_pod_and_any_number_of_distinct_paths() {
 }
 
 #[test]
+fn the_metrics_of_a_workload_end_minutes_after_its_last_pod() {
+    let telemetry = Telemetry::default();
+    let web = container(&telemetry, "shop", WEB);
+    serve(&web, "/", 200);
+    let later = Timestamp(Timestamp::now().0 + 360 * 1_000_000_000);
+    let has_series = |now| metrics::encode(&telemetry.store, TrafficSamples::default(), now).contains(WEB);
+    assert!(has_series(later));
+    drop(web);
+    assert!(has_series(Timestamp::now()) && !has_series(later));
+    assert!(telemetry.store.find("shop", WEB).is_some());
+}
+
+#[test]
 fn a_namespace_that_floods_loses_its_own_lines_only() {
     const BUDGET: usize = 1 << 20;
     let telemetry = Telemetry { store: Arc::new(Store::with_budget(BUDGET)), ..Telemetry::default() };

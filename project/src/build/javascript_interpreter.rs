@@ -114,6 +114,7 @@ const SOURCES: &[(&str, &str)] = interpreter::embed![
     "wit/deps/random.wit",
     "wit/deps/rate-limit.wit",
     "wit/deps/sqlite.wit",
+    "wit/deps/text.wit",
     "wit/world.wit"
 ];
 

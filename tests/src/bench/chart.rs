@@ -44,6 +44,13 @@ impl<'a> Bar<'a> {
             ratio,
         })
     }
+
+    /// Reads a row of the benchmark `everyday`, whose ratio is one of costs. `None` for all other lines, and without a peer.
+    fn from_everyday_row(row: &'a str) -> Option<Self> {
+        let mut cells = row.split('|').map(str::trim).skip(1);
+        let (what, peer, cost) = (cells.next()?, cells.next()?, cells.nth(2)?.parse::<f64>().ok()?);
+        (!peer.starts_with("the ")).then_some(Self { what, peer, ratio: 1.0 / cost })
+    }
 }
 
 /// Draws the chart again, after a benchmark has reported one of its tables.
@@ -52,12 +59,13 @@ pub fn update_chart() {
     std::fs::write(result_file(CHART), ratio_chart(&page)).expect("the chart can be written");
 }
 
-/// An SVG image with a bar for each comparison in the page's table `quick`, and one from its table `distance`.
+/// An SVG image with a bar for each comparison in the page's tables `quick` and `everyday`, and one from its table `distance`.
 fn ratio_chart(page: &str) -> String {
     let page = page.replace('`', "").replace('&', "&amp;").replace('<', "&lt;");
     let rows = |marker: &'static str| page.split(marker).nth(1).unwrap_or_default().lines();
     let mut bars: Vec<_> = rows("bench quick -->").filter_map(Bar::from_row).collect();
     bars.extend(rows("bench distance -->").filter_map(Bar::from_distance_row));
+    bars.extend(rows("bench everyday -->").filter_map(Bar::from_everyday_row));
     let scale = LONGEST_BAR / bars.iter().map(|bar| bar.ratio).fold(1.0, f64::max);
     let bottom = TOP + bars.len() * ROW_HEIGHT;
     let (height, parity) = (bottom + 28, LEFT + scale);
@@ -68,7 +76,7 @@ fn ratio_chart(page: &str) -> String {
 {STYLE}
 </style>
 <rect class="card" width="100%" height="100%" rx="6"/>
-<text class="title" x="16" y="28">Requests per second, as a multiple of the peer's</text>
+<text class="title" x="16" y="28">Speed, as a multiple of the peer's</text>
 <line x1="{parity:.0}" x2="{parity:.0}" y1="{TOP}" y2="{bottom}"/>
 <text class="peer" x="{parity:.0}" y="{bottom}" dy="16" text-anchor="middle">1 × = the peer</text>
 "#
@@ -100,14 +108,16 @@ mod tests {
              | `a` <b>, beside c | 4/s | 2/s | 2.00 × (1.90 to 2.10) |\n\
              | d, beside e | 1/s | 2/s | 0.50 × (0.40 to 0.60) |\n\
              | memory | 129 MiB |  |  |\n<!-- /bench quick -->\n<!-- bench distance -->\n\
-             | a page of ten queries, one client: p50, ms | 20.00 | 30.00 | 1.50 | ≥ 2 × |\n",
+             | a page of ten queries, one client: p50, ms | 20.00 | 30.00 | 1.50 | ≥ 2 × |\n<!-- /bench distance -->\n\
+             <!-- bench everyday -->\n| f | g | 4 ms | 1 ms | 4.0 | ≤ 2 |\n| h | the first | 1 ms | 2 ms | 0.5 | ≤ 1 |\n",
         );
-        assert_eq!(svg.matches("<g ").count(), 3, "{svg}");
+        assert_eq!(svg.matches("<g ").count(), 4, "{svg}");
         for part in [
             ">a &lt;b></text>",
             r#"class="faster" x="330" y="8" width="360""#,
             r#"class="slower" x="330" y="8" width="90""#,
             r#"class="faster" x="330" y="8" width="270""#,
+            r#"class="slower" x="330" y="8" width="45""#,
             r#"<line x1="510""#,
         ] {
             assert!(svg.contains(part), "no {part} in {svg}");

@@ -1,5 +1,5 @@
-//! The capabilities that need no backend: arguments, files, sockets, HTTP, configuration, logging, traces, rate limits, and
-//! wasmCloud's link names.
+//! The capabilities that need no backend: arguments, files, sockets, HTTP, configuration, logging, traces, rate limits, UTF-8,
+//! and wasmCloud's link names.
 //!
 //! Not here: key-value stores and blobs (`storage`), SQL and Redis (`databases`), older ABIs (`legacy`).
 
@@ -13,6 +13,7 @@ mod logging;
 mod otel;
 mod rate_limits;
 mod sockets;
+mod text;
 
 pub use arguments::Arguments;
 pub use config::Config;
@@ -24,3 +25,4 @@ pub use logging::Logging;
 pub use otel::OpenTelemetry;
 pub use rate_limits::RateLimits;
 pub use sockets::Sockets;
+pub use text::Text;

@@ -15,7 +15,8 @@ function writer(open) {
     stream ??= open();
     const bytes = typeof data === "string" ? encodeUtf8(data) : view(data);
     for (let offset = 0; offset < bytes.length; offset += MAX_WRITE_BYTES) {
-      stream.blockingWriteAndFlush(bytes.subarray(offset, offset + MAX_WRITE_BYTES));
+      const isWhole = bytes.length <= MAX_WRITE_BYTES;
+      stream.blockingWriteAndFlush(isWhole ? bytes : bytes.subarray(offset, offset + MAX_WRITE_BYTES));
     }
     return true;
   };
@@ -32,7 +33,8 @@ function describe(value) {
   return [value, ...frames.map(withSourceLines)].join("\n") + cause;
 }
 
-const line = (values) => `${format(...values.map(describe))}\n`;
+const line = (values) =>
+  `${values.length === 1 && typeof values[0] === "string" ? values[0] : format(...values.map(describe))}\n`;
 const log = (...values) => void writeOutput(line(values));
 const error = (...values) => void writeError(line(values));
 

@@ -380,7 +380,7 @@ fn append(lines: &mut Vec<u8>, now: &str, stream: LogStream, tag: char, text: &[
 }
 
 fn timestamp() -> String {
-    jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%S.%9fZ").to_string()
+    format!("{:.9}", jiff::Timestamp::now())
 }
 
 #[cfg(test)]

@@ -15,7 +15,9 @@ use tokio::{runtime::Handle, sync::Mutex};
 use wasmtime::{Result, component::Resource};
 
 use super::{
+    batch::BatchResults,
     databases::Databases,
+    json,
     session::SqliteSession,
     shared_reads::SharedReads,
     types::{BatchResult, BatchStatement, CodedError, Column, Error, QueryResult, Row, TypedResult, Value},
@@ -100,11 +102,32 @@ fn link_own(linkers: &mut Linkers) -> Result<()> {
         let handle = connection(guest, &handle)?;
         returning(async move { handle.lock().await.status })
     })?;
+    link_json(interface)?;
     if linkers.is_concurrent {
         let interface = &mut linkers.components.instance("naru:sqlite/concurrent@0.1.0")?;
         define_own::<Concurrent>(interface, "open", "")?;
     }
     Ok(())
+}
+
+fn link_json(interface: &mut Interface<'_>) -> Result<()> {
+    Blocking::define(interface, "[method]connection.execute-json", |guest, (handle, sql, parameters): Statement| {
+        let handle = connection(guest, &handle)?;
+        let executing = execute_typed(guest, handle, sql, parameters);
+        returning(async move {
+            let Rows { columns, rows, memory } = executing.await?;
+            let result = BatchResult { columns, rows, changes: 0, last_insert_rowid: 0 };
+            json::encode(&[result], memory).map_err(CodedError::from)
+        })
+    })?;
+    Blocking::define(interface, "[method]connection.batch-json", |guest, (handle, statements)| {
+        let handle = connection(guest, &handle)?;
+        let executing = batch(guest, handle, statements);
+        returning(async move {
+            let (results, memory) = executing.await?;
+            json::encode(&results, memory).map_err(CodedError::from)
+        })
+    })
 }
 
 fn define_own<K: FunctionKind>(
@@ -127,7 +150,7 @@ fn define_own<K: FunctionKind>(
     )?;
     K::define(interface, &format!("{method_prefix}batch"), |guest, (handle, statements)| {
         let handle = connection(guest, &handle)?;
-        returning(batch(guest, handle, statements).map_err(CodedError::from))
+        returning(batch(guest, handle, statements).map_ok(|(results, _)| results).map_err(CodedError::from))
     })
 }
 
@@ -232,14 +255,14 @@ fn batch(
     guest: &mut Guest,
     handle: SqliteHandle,
     statements: Vec<BatchStatement>,
-) -> Pending<Vec<BatchResult>, DatabaseError> {
+) -> Pending<BatchResults, DatabaseError> {
     let bytes = statements.iter().map(|one| statement_bytes(&one.sql, &one.parameters)).sum();
     let summary = match &statements[..] {
         [only] => StatementSummary::new(&only.sql, !only.parameters.is_empty()),
         _ => StatementSummary::new("BATCH", false),
     };
     call(guest, handle, bytes, summary, |session, memory, _| {
-        Box::pin(session.batch(statements, memory).map_ok(|(results, _)| results))
+        Box::pin(session.batch(statements, memory))
     })
 }
 

@@ -13,6 +13,7 @@ mod files; // Limits the files that are opened.
 mod foreign_keys; // Checks them after a migration.
 mod host; // The queues and files of a container.
 mod job; // Limits time and CPU.
+mod json; // Results for the JavaScript interpreter.
 mod migration_files; // The layouts of migration tools.
 mod migration_record; // Which were applied.
 mod migration_statements;

@@ -158,9 +158,9 @@ impl Backend for ClusterBackend {
                 };
                 let start = offset - offset % CHUNK_BYTES;
                 let wanted = (offset - start) as usize..(end - start).min(CHUNK_BYTES) as usize;
-                // A copy, because only the range counts towards the container's memory.
-                let piece =
-                    chunk.get(wanted).map(Bytes::copy_from_slice).ok_or_else(Error::unexpected_response)?;
+                let part = chunk.get(wanted).ok_or_else(Error::unexpected_response)?;
+                // A part is copied, because only the range counts towards the container's memory.
+                let piece = if part.len() == chunk.len() { chunk } else { Bytes::copy_from_slice(part) };
                 Ok(Some((piece, (start + CHUNK_BYTES, None))))
             }
         });

@@ -56,6 +56,9 @@ export const probes = {
 
   loneSurrogate: async ({ env: { DB } }) => /^a\ufffd+$/.test(await rows(DB, "SELECT ?", "a\ud83d")),
 
+  columnNames: async ({ env: { DB } }) =>
+    Object.entries(await DB.prepare(`SELECT 1 AS a, 'x"\n' AS __proto__, 3 AS a, 4 AS "7"`).first()),
+
   async numbers({ env: { DB } }) {
     await create(DB, "numbers", "(i INTEGER, t TEXT)");
     return [

@@ -275,6 +275,16 @@ export const probes = {
     encode: ODD.map((value) => [value]),
     encodeInto: [0, 1, 3, 5, 9].map((size) => ["a😀\ud83d", new Uint8Array(size)]),
   }),
+  "TextEncoder.long": () =>
+    each(["", "a", "ab", "abc"], (start) =>
+      each(["😀", "€", "é", "\ud83d", "\0"], (character) => {
+        const bytes = new TextEncoder().encode(start + character.repeat(300_000));
+        const decode = () => new TextDecoder("utf-8", { fatal: true }).decode(bytes);
+        const isSame = decode() === (start + character.repeat(300_000)).toWellFormed();
+        bytes[bytes.length - 5] = 0xff;
+        return Promise.all([bytes.length, isSame, attempt(decode)]);
+      }),
+    ),
   "TextDecoder.labels": () =>
     each([undefined, " UTF8 ", "latin1", "utf-16le", "utf-16be", "koi8-r", "none"], (label) => [
       new TextDecoder(label).encoding,

@@ -75,7 +75,8 @@ struct Application {
 
 impl Application {
     fn deploy(cluster: &Cluster, name: &str, component: &Path) -> Self {
-        let wasmtime = Peer::wasmtime_serve(component, if name == "cart" { &["-S", "keyvalue"] } else { &[] });
+        let wasmtime =
+            Peer::wasmtime_serve(component, if name == "cart" { &["-S", "keyvalue"] } else { &[] });
         let nginx = Peer::nginx_proxy(wasmtime.address, None);
         let printed = cluster.naru(&["deploy", &component.to_string_lossy(), "--name", name]).ok();
         let url = reqwest::Url::parse(printed.trim()).expect("a URL");
@@ -182,7 +183,11 @@ async fn requests(table: &mut Table) {
         ("WASI 0.3 through a Service, beside `wasmtime serve`", "≥ 1.6 ×", through_service(&p3)),
         ("WASI 0.2 at the URL of `naru deploy`, beside nginx and `wasmtime serve`", "≥ 2.5 ×", at_url(&p2)),
         ("WASI 0.3 at the URL of `naru deploy`, beside nginx and `wasmtime serve`", "≥ 2 ×", at_url(&p3)),
-        ("JSON, a key and 256 KiB with Spin's SDK, beside nginx and `wasmtime serve`", "≥ 3 ×", at_url(&cart)),
+        (
+            "JSON, a key and 256 KiB with Spin's SDK, beside nginx and `wasmtime serve`",
+            "≥ 3 ×",
+            at_url(&cart),
+        ),
         (
             "WASI 0.2 over HTTPS, beside nginx and `wasmtime serve`",
             "",

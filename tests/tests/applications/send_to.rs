@@ -77,7 +77,8 @@ async fn deployed_applications_send_to_the_queues_that_they_name() {
     arrives("/last", log).await;
 
     // A rollback brings back a queue that has been renamed.
-    let renamed = json!({ "name": "mailer", "main": "index.js", "queues": { "consumers": [{ "queue": "post" }] } });
+    let renamed =
+        json!({ "name": "mailer", "main": "index.js", "queues": { "consumers": [{ "queue": "post" }] } });
     project.write("mailer/wrangler.json", &renamed.to_string());
     project.write("mailer/index.js", &MAILER.replace("got", "has"));
     project.naru(&["deploy", "mailer"]).ok();

@@ -38,7 +38,10 @@ fn encode(store: StoreContextMut<'_, Guest>, (text,): (WasmStr,)) -> wasmtime::R
     Ok((checked(text.to_str(&store)?.as_bytes())?.to_vec(),))
 }
 
-fn decode(store: StoreContextMut<'_, Guest>, (bytes,): (WasmList<u8>,)) -> wasmtime::Result<(Option<String>,)> {
+fn decode(
+    store: StoreContextMut<'_, Guest>,
+    (bytes,): (WasmList<u8>,),
+) -> wasmtime::Result<(Option<String>,)> {
     Ok((str::from_utf8(checked(bytes.as_le_slice(&store))?).ok().map(str::to_owned),))
 }
 

@@ -111,15 +111,19 @@ fn link_own(linkers: &mut Linkers) -> Result<()> {
 }
 
 fn link_json(interface: &mut Interface<'_>) -> Result<()> {
-    Blocking::define(interface, "[method]connection.execute-json", |guest, (handle, sql, parameters): Statement| {
-        let handle = connection(guest, &handle)?;
-        let executing = execute_typed(guest, handle, sql, parameters);
-        returning(async move {
-            let Rows { columns, rows, memory } = executing.await?;
-            let result = BatchResult { columns, rows, changes: 0, last_insert_rowid: 0 };
-            json::encode(&[result], memory).map_err(CodedError::from)
-        })
-    })?;
+    Blocking::define(
+        interface,
+        "[method]connection.execute-json",
+        |guest, (handle, sql, parameters): Statement| {
+            let handle = connection(guest, &handle)?;
+            let executing = execute_typed(guest, handle, sql, parameters);
+            returning(async move {
+                let Rows { columns, rows, memory } = executing.await?;
+                let result = BatchResult { columns, rows, changes: 0, last_insert_rowid: 0 };
+                json::encode(&[result], memory).map_err(CodedError::from)
+            })
+        },
+    )?;
     Blocking::define(interface, "[method]connection.batch-json", |guest, (handle, statements)| {
         let handle = connection(guest, &handle)?;
         let executing = batch(guest, handle, statements);
@@ -261,9 +265,7 @@ fn batch(
         [only] => StatementSummary::new(&only.sql, !only.parameters.is_empty()),
         _ => StatementSummary::new("BATCH", false),
     };
-    call(guest, handle, bytes, summary, |session, memory, _| {
-        Box::pin(session.batch(statements, memory))
-    })
+    call(guest, handle, bytes, summary, |session, memory, _| Box::pin(session.batch(statements, memory)))
 }
 
 /// Runs `work` as a span. It gets the connection, the memory for `bytes` of arguments, and whether a read may share a

@@ -145,6 +145,7 @@ async function theOtherStatesAgree(pages, url) {
   await acme('rollback', 'shop');
   patch({ secrets: ['absent'], progressDeadlineSeconds: 1 });
   await agree(pages, ['degraded'], []);
+  await see(row(pages.list, 'shop'), /for \d+ (s|min) or more/);
   patch({ secrets: null, progressDeadlineSeconds: null, idleTimeout: '1s' });
   await agree(pages, ['idle'], []);
   patch({ scaleToZero: true });
@@ -205,6 +206,8 @@ async function theKeyboardFindsAWholeStackTraceAfterAFlood(page, url) {
 /** @type {(page: Page) => Promise<void>} */
 async function theLogHasATimeRange(page) {
   const log = page.getByRole('log');
+  await go(page, '#/workloads/default/application.web/logs?search=absent');
+  await see(log, 'No line matches');
   await page.getByLabel('Search the log').fill('');
   await see(log, '<b>line 2099');
   assert.doesNotMatch(await log.innerText(), /script traps/);

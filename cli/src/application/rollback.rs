@@ -8,23 +8,25 @@ use std::{collections::BTreeSet, path::Path};
 
 use anyhow::{Context as _, bail, ensure};
 use naru_application::{
-    Application, ApplicationSpec, Exposure, ProgramKind, VersionRecord,
+    Application, ApplicationSpec, Exposure, Handlers, ProgramKind, VersionRecord,
     claim::patched_stores,
     commits,
-    names::FILE_KEYS,
-    queue::Queue,
+    names::{FILE_KEYS, TRIGGER_KEY},
     rollback::{record_return, replaced_canary, target},
 };
 use serde_json::json;
 
 use super::{api::ApplicationApi, logins, member_commits, progress::Goal, rollout, unkept_files, withdrawal};
-use crate::{args::RollbackArgs, output, queue::owners, retry::retry};
+use crate::{args::RollbackArgs, output};
 
 /// A rollback that has passed all checks.
 struct Rollback {
     api: ApplicationApi,
     wanted: Application,
     notes: Vec<String>,
+    /// The queues of other applications that the version sends to, and the serving one does not.
+    new_targets: BTreeSet<String>,
+    gains_queue: bool,
 }
 
 pub async fn rollback(args: RollbackArgs) -> anyhow::Result<()> {
@@ -49,10 +51,13 @@ pub async fn rollback(args: RollbackArgs) -> anyhow::Result<()> {
         let number = at_commit.transpose()?.or(args.to);
         rollbacks.push(prepare(&args, api, current, number).await?);
     }
-    // The reverse of a deployment's order: callers go back before the members that they call.
+    handlers::check_targets(&rollbacks).await?;
+    // The reverse of a deployment's order: callers go back before the members that they call. But a queue precedes its senders.
     rollbacks.reverse();
-    rollbacks.sort_by_key(|rollback| rollback.wanted.spec.expose.unwrap_or_default() != Exposure::Public);
-    for Rollback { api, wanted, notes } in rollbacks {
+    rollbacks.sort_by_key(|Rollback { wanted, gains_queue, .. }| {
+        (!gains_queue, wanted.spec.expose.unwrap_or_default() != Exposure::Public)
+    });
+    for Rollback { api, wanted, notes, .. } in rollbacks {
         let written = api.write(&wanted).await?;
         for note in notes {
             eprintln!("naru: {}", output::printable(&note, &[]));
@@ -72,31 +77,13 @@ fn no_version(api: &ApplicationApi, commit: &str) -> String {
     )
 }
 
-/// A rollback restores no queue of another application, so the version could fail each request that sends.
-async fn check_queues(api: &ApplicationApi, record: &VersionRecord) -> anyhow::Result<()> {
-    if record.version.send_to.is_empty() {
-        return Ok(());
-    }
-    let queues = api.namespaced::<Queue>();
-    let deployed = retry(|| owners::deployed(&queues)).await.context("cannot list the Queues")?;
-    let Some(missing) = record.version.send_to.values().find(|queue| !deployed.contains(*queue)) else {
-        return Ok(());
-    };
-    bail!(
-        "cannot roll {} back: version {} sends to the queue {missing}, which no longer exists; deploy its owner with that \
-         queue first, or check the earlier commit out and deploy it",
-        api.application.name,
-        record.number
-    )
-}
-
 /// The next deployment of a naru.toml without what the rollback has restored must remove it again.
 fn record_restored_keys(current: &Application, wanted: &mut Application) {
     let keys = |spec: &ApplicationSpec| {
-        [("logins", spec.logins.len()), ("queues", spec.queues.len()), ("schedules", spec.schedules.len())]
-            .into_iter()
-            .filter_map(|(key, entries)| (entries > 0).then(|| key.to_owned()))
-            .collect::<BTreeSet<_>>()
+        let lists = [("logins", spec.logins.len()), ("queues", spec.queues.len())].into_iter();
+        let lists = lists.filter(|(_, entries)| *entries > 0).map(|(key, _)| key.to_owned());
+        let schedules = spec.schedules.iter().map(|schedule| format!("{TRIGGER_KEY}{}", schedule.name));
+        lists.chain(schedules).collect::<BTreeSet<_>>()
     };
     let restored = &keys(&wanted.spec) - &keys(&current.spec);
     if !restored.is_empty() {
@@ -128,9 +115,8 @@ async fn prepare(
     if let Some(serving) = serving.filter(|_| canary.is_none()) {
         private_files::check(&api, record, serving).await?;
     }
-    if serving.is_none_or(|serving| serving.version.send_to != record.version.send_to) {
-        check_queues(&api, record).await?;
-    }
+    let targets = |record: &VersionRecord| record.version.send_to.values().cloned().collect::<BTreeSet<_>>();
+    let new_targets = &targets(record) - &serving.map(targets).unwrap_or_default();
     let (mut wanted, mut notes) = (current.clone(), Vec::new());
     (wanted.spec.version, wanted.spec.canary) = (record.version.clone(), canary.map(|(_, share)| share));
     if record.version.program == Some(ProgramKind::WithService) {
@@ -150,7 +136,11 @@ async fn prepare(
         checked.with_context(|| format!("cannot roll {name} back"))?;
         withdrawal::record(&current.spec, &mut wanted);
     }
-    notes.extend(handlers::restore(name, &mut wanted.spec, record));
+    if let Some(earlier) = record.handlers.as_ref().filter(|earlier| **earlier != Handlers::of(&current.spec))
+    {
+        notes.extend(handlers::restore(name, &mut wanted.spec, earlier, &handlers::sent_to(&api).await?));
+    }
+    let gains_queue = wanted.spec.queues.iter().any(|queue| !current.spec.queues.contains(queue));
     record_restored_keys(&current, &mut wanted);
     record_return(&mut wanted, record);
     let is_serving = current.status.as_ref().is_some_and(|status| status.version == Some(record.number));
@@ -170,5 +160,5 @@ async fn prepare(
         .extend(failing.map(|failing| format!("version {} has failed most of its requests", failing.number)));
     let hidden = record.version.env.keys().filter(|variable| secrets.contains(*variable));
     notes.extend(hidden.map(|variable| format!("{variable} is a secret now, and keeps its current value")));
-    Ok(Rollback { api, wanted, notes })
+    Ok(Rollback { api, wanted, notes, new_targets, gains_queue })
 }

@@ -151,8 +151,9 @@ function stateCell(workload) {
   const { state, ready, desired, notes, reason, since } = workload;
   const hasPods = ['problem', 'awake'].includes(STATES[state].group) && desired > 0;
   const pods = hasPods ? `${format.count(ready)} of ${format.plural(desired, 'pod')}` : ['asleep', 'idle'].includes(state) && 'until a request';
-  const detail = reason && since ? `for ${format.age(since, now())} or more` : pods;
-  const warnings = !reason && notes.length > 0 && html`<small class="text warn">${format.plural(notes.length, 'warning')}</small>`;
+  const isFaulty = reason || (since && STATES[state].group === 'problem');
+  const detail = isFaulty && since ? `for ${format.age(since, now())} or more` : pods;
+  const warnings = !isFaulty && notes.length > 0 && html`<small class="text warn">${format.plural(notes.length, 'warning')}</small>`;
   return html`<${WorkloadStatus} workload=${workload} />${warnings || (detail && html`<small>${detail}</small>`)}`;
 }
 

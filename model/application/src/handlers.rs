@@ -16,6 +16,25 @@ use crate::{
 /// The most queues of an application, and also the most schedules.
 const MAX_HANDLERS: usize = 32;
 
+/// The queues and schedules of a version.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(rename = "dev.naru.v1alpha1.Handlers", transform = schema::object)]
+pub struct Handlers {
+    /// As in the spec.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub queues: Vec<ApplicationQueue>,
+    /// As in the spec.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub schedules: Vec<ApplicationSchedule>,
+}
+
+impl Handlers {
+    pub fn of(spec: &ApplicationSpec) -> Self {
+        Self { queues: spec.queues.clone(), schedules: spec.schedules.clone() }
+    }
+}
+
 /// Durable messages that the program handles. Each is delivered at least once, as a POST request.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]

@@ -56,7 +56,7 @@ pub use cron_times::{CronTimes, ScheduleError};
 pub use data_layout::DataLayout;
 pub use defaults::{KUBECTL_RESTARTED_AT, is_equivalent};
 pub use failure::{failure_log, is_failure, last_service_exit};
-pub use handlers::{ApplicationQueue, ApplicationSchedule, queue_specs};
+pub use handlers::{ApplicationQueue, ApplicationSchedule, Handlers, queue_specs};
 pub use notation::Notation;
 pub use objects::{deployment, has_two_replicas_by_default, internal_address, service};
 pub use scaling::{keep_awake, scales_to_zero};

@@ -26,6 +26,9 @@ pub const FINALIZER: &str = "naru.dev/application-cleanup";
 pub const WITHDRAWN: &str = "deploy.naru.dev/withdrawn";
 /// The Application's annotation with the settings that came from `naru.toml`, as a JSON list of its keys.
 pub const FILE_KEYS: &str = "deploy.naru.dev/file-keys";
+/// Among the [`FILE_KEYS`], the prefix of a schedule that is from a cron trigger or a rollback. The next deployment removes it,
+/// unless it has that schedule, too.
+pub const TRIGGER_KEY: &str = "trigger.cron.";
 /// The annotation of an Application with the missing imports that are waived, as a JSON array.
 pub const ALLOW_MISSING: &str = "deploy.naru.dev/allow-missing";
 /// The annotation of an Application that was deployed with `--environment`: a JSON list with the environment's name.

@@ -148,12 +148,9 @@ pub struct VersionRecord {
     /// Those of the spec, when this was last its version. They apply for as long as it serves, and a rollback restores them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub logins: Vec<crate::Login>,
-    /// Those of the spec, when this was last its version. A rollback restores them.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub queues: Vec<crate::ApplicationQueue>,
-    /// Those of the spec, when this was last its version. A rollback restores them.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub schedules: Vec<crate::ApplicationSchedule>,
+    /// Those of the spec, when this was last its version. A rollback restores them, unless this is absent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub handlers: Option<crate::Handlers>,
     /// The fields that a rollback restores.
     pub version: Version,
 }

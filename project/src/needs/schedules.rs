@@ -1,16 +1,13 @@
 //! Adds a Spin application's cron triggers to its schedules.
 
 use anyhow::ensure;
-use naru_application::ApplicationSchedule;
+use naru_application::{ApplicationSchedule, names::TRIGGER_KEY};
 
 use super::{
     Target,
     merge::{Merged, recorded_keys},
 };
 use crate::program::DataUse;
-
-/// Among the keys from `naru.toml`, this marks the name of a schedule from a cron trigger. It leaves the spec with its trigger.
-const TRIGGER_KEY: &str = "trigger.cron.";
 
 pub fn fit(merged: &mut Merged, target: &Target<'_>) -> anyhow::Result<()> {
     let recorded = recorded_keys(target);

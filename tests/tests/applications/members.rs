@@ -5,6 +5,7 @@ use std::process::Command;
 use naru_tests::{
     Foreground, finish,
     javascript::{JavaScriptProject, Site, fetch_workerd},
+    sample,
 };
 use serde_json::{Value, json};
 
@@ -99,6 +100,42 @@ async fn members_are_deployed_and_go_back_as_one() {
     project.naru(&["delete", "orders"]).ok();
     let refusal = project.naru(&["rollback", "--commit", &second]).refused();
     assert!(refusal.contains("the member orders of that commit is deleted"), "{refusal}");
+}
+
+#[test]
+fn a_commit_comes_back_with_its_queues_and_schedules() {
+    naru_test_needs::programs(&["git"]);
+    let project = JavaScriptProject::start("shop");
+    project.write(".gitignore", "node_modules\n*.wasm");
+    project.write("naru.toml", "members = ['web', 'mail']");
+    let build =
+        format!("[build]\ncommand = 'cp {} guest.wasm'\noutput = 'guest.wasm'", sample("hello").display());
+    // The program of `mail` never changes.
+    let deploy_with = |name: &str| {
+        let handlers = format!(
+            "queues = [{{ name = '{name}' }}]\nschedules = [{{ name = '{name}', cron = '0 3 * * *' }}]"
+        );
+        project.write("mail/naru.toml", &format!("name = 'mail'\nexpose = 'private'\n{handlers}\n{build}"));
+        project.write("web/naru.toml", &format!("name = 'web'\nsend-to = ['mail.{name}']\n{build}"));
+        let commit = commit(&project);
+        project.naru(&["deploy"]).ok();
+        commit
+    };
+    let handlers = || {
+        let names = |list: &str| {
+            project.cluster.kubectl().field("applications.naru.dev/mail", &format!(".spec.{list}[*].name"))
+        };
+        [names("queues"), names("schedules")]
+    };
+    let first = deploy_with("old");
+    deploy_with("new");
+    // `web` sends to the newer queue until it has gone back, too.
+    for expected in [["old new", "old"], ["old", "old"]] {
+        project.naru(&["rollback", "--commit", &first]).ok();
+        assert_eq!(handlers(), expected);
+    }
+    deploy_with("third");
+    assert_eq!(handlers(), ["third", "third"]);
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::PostParams;
 use naru_application::{
-    Application, Canary, Exposure, HOST_VARIABLE, ProgramKind, Version, VersionState,
+    Application, Canary, Exposure, HOST_VARIABLE, Handlers, ProgramKind, Version, VersionState,
     names::{ApplicationName, RUNTIME_CONFIG_KEY},
 };
 use naru_model::{
@@ -152,8 +152,10 @@ impl Writes {
         !self.secrets.is_empty() || !self.removed_secrets.is_empty()
     }
 
-    /// Keeps a new commit from making a new version by itself.
+    /// Keeps a new commit from making a new version by itself. Other queues or schedules need one, to which a rollback can return.
     pub fn keep_commit(&mut self, before: Option<&Application>) {
+        let before =
+            before.filter(|before| Handlers::of(&before.spec) == Handlers::of(&self.application.spec));
         let (Some(before), version) = (before, &mut self.application.spec.version) else { return };
         if before.spec.version == (Version { commit: before.spec.version.commit.clone(), ..version.clone() })
         {

@@ -36,6 +36,12 @@ export function ApplicationLog({ workload, parameters }) {
   /** @type {[LogFilter, (filter: LogFilter) => void]} */
   const [filter, setFilter] = useState(initialFilter(workload, parameters));
   const [typed, setTyped] = useState(filter.search);
+  // The user has edited the address, or followed a link to this tab.
+  useEffect(() => {
+    const linked = initialFilter(workload, parameters);
+    setFilter(linked);
+    setTyped(linked.search);
+  }, [parameters]);
   /** @param {Partial<LogFilter>} changes */
   const change = (changes) => {
     const changed = { ...filter, ...changes };

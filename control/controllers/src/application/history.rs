@@ -56,8 +56,7 @@ pub fn add(
         failed_requests: false,
         default_seccomp,
         logins: Vec::new(),
-        queues: Vec::new(),
-        schedules: Vec::new(),
+        handlers: None,
         version,
     });
     number

@@ -257,8 +257,7 @@ impl Decisions<'_> {
         history::desire(&mut self.status, number);
         if let Some(record) = history::record_mut(&mut self.status, number) {
             record.logins.clone_from(&inputs.spec.logins);
-            record.queues.clone_from(&inputs.spec.queues);
-            record.schedules.clone_from(&inputs.spec.schedules);
+            record.handlers = Some(naru_application::Handlers::of(inputs.spec));
         }
     }
 

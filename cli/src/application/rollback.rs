@@ -6,7 +6,7 @@ mod private_files; // Stops a rollback that would publish them.
 
 use std::{collections::BTreeSet, path::Path};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use naru_application::{
     Application, ApplicationSpec, Exposure, Handlers, ProgramKind, VersionRecord,
     claim::patched_stores,

@@ -56,7 +56,7 @@ const COMMANDS: [(&str, &[&str]); 24] = [
     ("queue purge", &["jobs", "--yes"]),
     ("stop", &[]),
     ("start", &[]),
-    ("delete --data", &["--yes"]),
+    ("delete --data", &["bindings", "--yes"]),
 ];
 
 #[tokio::main(flavor = "current_thread")]

@@ -2,7 +2,10 @@
 
 import utf8 from "naru:text/utf8@0.1.0";
 
+const NOT_ASCII = /[^\0-\x7f]/;
 const SHORT_BYTES = 128;
+/** Below this length, as in most headers, a search for other characters than ASCII is faster than a call of the host. */
+const SHORT_TEXT = 48;
 /** The characters or bytes that the host converts at a time. It takes 1 MiB, and a character has up to three bytes. */
 const PIECE = 1 << 18;
 
@@ -14,6 +17,7 @@ export const encodeLatin1 = (text) => Uint8Array.fromBase64(btoa(text));
 
 /** @type {(text: string) => Uint8Array} */
 export function encodeUtf8(text) {
+  if (text.length < SHORT_TEXT && !NOT_ASCII.test(text)) return encodeLatin1(text);
   if (text.length <= PIECE) return utf8.encode(`${text}`);
   const splitsPair = (/** @type {number} */ end) => Number(text.codePointAt(end - 1)) > 0xffff;
   return concat(pieces(text.length, splitsPair).map(([start, end]) => utf8.encode(text.slice(start, end))));
@@ -24,6 +28,8 @@ export function encodeUtf8(text) {
  * @type {(bytes: Uint8Array) => string | undefined}
  */
 export function decodeValidUtf8(bytes) {
+  const short = bytes.length < SHORT_TEXT ? decodeLatin1(bytes) : undefined;
+  if (short !== undefined && !NOT_ASCII.test(short)) return short;
   if (bytes.length <= PIECE) return utf8.decode(bytes) ?? undefined;
   const splitsCharacter = (/** @type {number} */ end) => bytes[end] >> 6 === 0b10;
   const texts = pieces(bytes.length, splitsCharacter).map(([start, end]) => decodeValidUtf8(bytes.subarray(start, end)));

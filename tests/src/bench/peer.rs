@@ -91,7 +91,8 @@ impl Peer {
         Self::start("bench", |_, address| {
             let mut command = Command::new("python3");
             command.args(["-m", "gunicorn", "--worker-class=gthread", "--bind", &address.to_string()]);
-            command.arg("--pythonpath").arg(project).arg("app:app");
+            // By default, it closes a connection after two seconds, just when its next round begins.
+            command.args(["--keep-alive=60", "--pythonpath"]).arg(project).arg("app:app");
             command.current_dir(dir).env("PYTHONPATH", tools_dir().join("gunicorn"));
             command
         })

@@ -39,13 +39,13 @@ pub const MAX_HEAD: usize = 512 << 10;
 /// The longest trailers, in bytes. A body with longer ones is cut off.
 pub const MAX_TRAILERS: usize = 32 << 10;
 /// The bytes of one body that are sent ahead of its reader.
-pub const WINDOW: usize = 128 << 10;
+pub const WINDOW: usize = 64 << 10;
 /// The bytes of heads and bodies that wait for the socket. Further senders wait their turn.
-const SPACE: usize = 512 << 10;
+const SPACE: usize = 256 << 10;
 /// The most bytes that wait for the socket, with the frames that cannot wait for space. An honest peer leaves far fewer.
 const MAX_OUTPUT: usize = 4 << 20;
 /// The first size of the buffer for reading, and the size to which it grows under load, in bytes.
-const READ_BUFFER: (usize, usize) = (4 << 10, 256 << 10);
+const READ_BUFFER: (usize, usize) = (4 << 10, 128 << 10);
 /// The time for writing the last frames of a finished channel.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(15);
 const HEADER: usize = 13;

@@ -37,10 +37,10 @@ export class Queue {
     for (let start = 0; start < requests.length; start += CONCURRENT_SENDS) {
       const group = requests.slice(start, start + CONCURRENT_SENDS);
       const outcomes = await Promise.allSettled(group.map((request) => this.#post("Queue sendBatch", request)));
-      const failures = outcomes.filter(({ status }) => status === "rejected");
+      const failures = outcomes.flatMap((outcome) => (outcome.status === "rejected" ? [outcome.reason] : []));
       if (failures.length === 0) continue;
       const sent = `has sent ${start + group.length - failures.length} of ${requests.length} messages`;
-      throw new Error(`Queue sendBatch ${sent}: ${failures[0].reason.message.replace("Queue sendBatch: ", "")}`);
+      throw new Error(`Queue sendBatch ${sent}: ${failures[0].message.replace("Queue sendBatch: ", "")}`);
     }
   }
 

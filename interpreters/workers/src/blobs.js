@@ -12,8 +12,8 @@ const MAX_LINE_BYTES = 16 << 10;
 const REVISION_BYTES = 64;
 /** An MD5 in hexadecimal digits. */
 const DIGEST_BYTES = 32;
-/** Eight of the data store's chunks, so that no chunk is fetched for two pieces. */
-const PIECE_BYTES = 8 * (255 << 10);
+/** Four of the data store's chunks, so that no chunk is fetched for two pieces. */
+const PIECE_BYTES = 4 * (255 << 10);
 /** The names on a full page of the host's listing. */
 const PAGE_NAMES = 1000;
 /** A segment that the host refuses, or the escaped form of one. */

@@ -90,7 +90,9 @@ async function aStoppedApplicationIsNotFailing(pages, url) {
   // A task that is never scheduled keeps the application from being stopped.
   const hold = { spec: { schedulingGates: [{ name: 'example.com/hold' }] } };
   const labels = 'app.kubernetes.io/managed-by=naru-task,app.kubernetes.io/instance=shop';
-  kubectl('run', '-n', 'acme', 'task', '--image=task', `--labels=${labels}`, `--overrides=${JSON.stringify(hold)}`);
+  const restricted = { allowPrivilegeEscalation: false, capabilities: { drop: ['ALL'] }, runAsNonRoot: true, seccompProfile: { type: 'RuntimeDefault' } };
+  const task = { spec: { ...hold.spec, containers: [{ name: 'task', image: 'task', securityContext: restricted }] } };
+  kubectl('run', '-n', 'acme', 'task', '--image=task', `--labels=${labels}`, `--overrides=${JSON.stringify(task)}`);
   patch({ stopped: true, podTemplatePatch: hold });
   await agree(pages, ['stopping'], ['waiting', 'stopped']);
   kubectl('delete', 'pod', '-n', 'acme', 'task');

@@ -136,8 +136,11 @@ async fn prepare(
         checked.with_context(|| format!("cannot roll {name} back"))?;
         withdrawal::record(&current.spec, &mut wanted);
     }
-    if let Some(earlier) = record.handlers.as_ref().filter(|earlier| **earlier != Handlers::of(&current.spec))
-    {
+    // A commit's first version has its own queues, while a copy that a rollback has made may have kept newer ones.
+    let mut copies = current.status.iter().flat_map(|status| &status.history);
+    let original = copies.find(|other| other.version == record.version && other.handlers.is_some());
+    let earlier = original.filter(|_| args.commit.is_some()).unwrap_or(record).handlers.as_ref();
+    if let Some(earlier) = earlier.filter(|earlier| **earlier != Handlers::of(&current.spec)) {
         notes.extend(handlers::restore(name, &mut wanted.spec, earlier, &handlers::sent_to(&api).await?));
     }
     let gains_queue = wanted.spec.queues.iter().any(|queue| !current.spec.queues.contains(queue));

@@ -100,7 +100,8 @@ export function toResult({ columns, rows, meta }) {
 
 function rowObject(columns, row) {
   // An assignment is several times as fast, but would take this name for the prototype.
-  const object = columns.includes("__proto__") ? { ["__proto__"]: null } : {};
+  if (columns.includes("__proto__")) return Object.fromEntries(columns.map((name, index) => [name, row[index]]));
+  const object = {};
   for (let index = 0; index < columns.length; index++) object[columns[index]] = row[index];
   return object;
 }

@@ -31,7 +31,7 @@ const CALLS: [&str; 12] = [
     "JOBS.sendBatch",
     "console.log",
 ];
-/// What is timed, and its further arguments.
+/// Each command, with the arguments that its row leaves out.
 const COMMANDS: [(&str, &[&str]); 24] = [
     ("kv ls", &[]),
     ("kv get", &["key-1"]),

@@ -23,6 +23,7 @@ const ITEM: &str = r#"{"name": "tea and cake", "price": 4.25, "count": 3, "tags"
 const ITEMS: usize = 20;
 const WORKING_BYTES: usize = 256 << 10;
 
+/// Panics on any error, so that the benchmark gets a 500 and stops.
 #[spin_sdk::http_component]
 fn handle(_: Request) -> Response {
     let items: Vec<Value> = serde_json::from_str(&format!("[{}]", [ITEM; ITEMS].join(","))).unwrap();

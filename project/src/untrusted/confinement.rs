@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     io,
     path::{Path, PathBuf},
-    sync::{Arc, mpsc},
+    sync::{Arc, OnceLock},
     thread,
     time::Duration,
 };
@@ -82,14 +82,12 @@ impl Confinement {
         work: impl AsyncFnOnce() -> anyhow::Result<T> + Send + 'static,
     ) -> anyhow::Result<T> {
         let (confinement, (mut sender, receiver)) = (self.clone(), oneshot::channel());
-        let (listeners, listener) = mpsc::channel::<Listener>();
-        let visible = Arc::new(VisiblePaths::new(self.rules().map(|(path, _)| path)));
-        let until_dropped = Arc::downgrade(&visible);
-        thread::spawn(move || listener.recv().map(|listener| listener.serve(&until_dropped)));
-        thread::spawn(move || {
+        let visible = Revoking(Arc::new(VisiblePaths::new(self.rules().map(|(path, _)| path))));
+        spawn_with_listener(visible.0.clone(), move |listener| {
+            let entered = confinement.enter().map(|own| _ = listener.set(own));
+            _ = listener.set(None);
             // The runtime comes second, so that its threads are confined, too.
-            let runtime = confinement
-                .enter(&listeners)
+            let runtime = entered
                 .context(UnfitHost)
                 .and_then(|()| Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?));
             let outcome = runtime.and_then(|runtime| {
@@ -117,16 +115,41 @@ impl Confinement {
         readable.chain(executable).chain(writable)
     }
 
-    fn enter(&self, listeners: &mpsc::Sender<Listener>) -> anyhow::Result<()> {
+    fn enter(&self) -> anyhow::Result<Option<Listener>> {
         restrict(self.rules()).context("it needs Linux 5.13 or later, with Landlock")?;
-        if !self.has_network {
-            forbid_sockets().context("it needs seccomp")?;
-            let listener = Listener::intercept()
-                .context("it needs seccomp's notifications, which no container may take")?;
-            listeners.send(listener).expect("the thread waits for it");
+        if self.has_network {
+            return Ok(None);
         }
-        Ok(())
+        forbid_sockets().context("it needs seccomp")?;
+        Listener::intercept()
+            .map(Some)
+            .context("it needs seccomp's notifications, which no container may take")
     }
+}
+
+struct Revoking(Arc<VisiblePaths>);
+
+impl Drop for Revoking {
+    fn drop(&mut self) {
+        self.0.revoke();
+    }
+}
+
+/// Runs `work` on a new thread, which must first set its listener. The thread that serves it starts the other, so it has done
+/// all that needs the heap before a lookup can wait for it.
+fn spawn_with_listener(
+    visible: Arc<VisiblePaths>,
+    work: impl FnOnce(&OnceLock<Option<Listener>>) + Send + 'static,
+) {
+    thread::spawn(move || {
+        let listener = OnceLock::new();
+        thread::scope(|scope| {
+            let _worker = scope.spawn(|| work(&listener));
+            if let Some(listener) = listener.wait() {
+                listener.serve(&visible);
+            }
+        });
+    });
 }
 
 /// Denies the calling thread all files outside `dir`.

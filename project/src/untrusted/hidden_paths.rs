@@ -3,22 +3,31 @@
 //! Landlock denies reading them, but only after the kernel has found them, so an error would tell a stranger which paths this
 //! host has. So each call that looks up a path first waits for a thread outside the confinement: see `seccomp_unotify(2)`.
 //! Landlock still decides about each call that this thread lets pass, so a race can give no access.
+//!
+//! **Invariant:** that thread takes no lock, so it allocates and frees nothing. A caller may hold any lock while it waits:
+//! glibc's `free`, for one, opens `/proc/sys/vm/overcommit_memory` with the heap locked.
 
 #![allow(unsafe_code, reason = "no library has seccomp's notifications without the C library libseccomp")]
 
 use std::{
     ffi::{CStr, OsStr},
-    io, mem,
+    fmt,
+    io::{self, Write as _},
+    mem,
     os::{
         fd::{AsRawFd as _, FromRawFd as _, OwnedFd},
         unix::ffi::OsStrExt as _,
     },
     path::{Component, Path, PathBuf},
-    sync::Weak,
+    sync::atomic::{AtomicBool, Ordering},
 };
 
 use libc::{c_long, seccomp_notif, seccomp_notif_resp, sock_filter};
-use rustix::event::{PollFd, PollFlags, poll};
+use rustix::{
+    event::{PollFd, PollFlags, poll},
+    fs::{CWD, Mode, OFlags, open, readlinkat_raw},
+    io::Errno,
+};
 
 /// The calls whose arguments begin with a directory's descriptor and a path.
 const CALLS_AT: [c_long; 7] = [
@@ -56,7 +65,10 @@ const PATH_MAX: usize = libc::PATH_MAX as usize;
 pub struct Listener(OwnedFd);
 
 /// The files and directories that exist for a confined thread, beside the directories above them.
-pub struct VisiblePaths(Vec<PathBuf>);
+pub struct VisiblePaths {
+    roots: Vec<PathBuf>,
+    is_revoked: AtomicBool,
+}
 
 impl Listener {
     /// From now on, the calling thread's lookups wait for [`Listener::serve`]. It must have `no_new_privs`.
@@ -80,9 +92,8 @@ impl Listener {
         }
     }
 
-    /// Returns when the last of the intercepted threads and programs has exited. Once `visible` is dropped, all their lookups
-    /// fail, which ends work that has no other way to be cancelled.
-    pub fn serve(self, visible: &Weak<VisiblePaths>) {
+    /// Returns when the last of the intercepted threads and programs has exited.
+    pub fn serve(&self, visible: &VisiblePaths) {
         // SAFETY: the request takes a number. Before Linux 6.6 it fails, and each call only waits longer for this thread.
         unsafe { libc::ioctl(self.0.as_raw_fd(), libc::SECCOMP_IOCTL_NOTIF_SET_FLAGS, SYNC_WAKE_UP) };
         loop {
@@ -99,11 +110,9 @@ impl Listener {
             {
                 continue;
             }
-            let (error, flags) = match (visible.upgrade(), path_of(&call)) {
-                (None, _) => (-libc::ECANCELED, 0),
-                (Some(visible), Ok(Some(path))) if !visible.contains(&path) => (-libc::ENOENT, 0),
-                (_, Ok(_)) => (0, libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32),
-                (_, Err(error)) => (-error.raw_os_error().unwrap_or(libc::ENAMETOOLONG), 0),
+            let (error, flags) = match visible.check(&call) {
+                Ok(()) => (0, libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32),
+                Err(error) => (-error.raw_os_error(), 0),
             };
             let mut response = seccomp_notif_resp { id: call.id, val: 0, error, flags };
             // SAFETY: the request reads one value of this type. It fails only if the caller no longer waits.
@@ -114,37 +123,46 @@ impl Listener {
 
 impl VisiblePaths {
     pub fn new<'a>(roots: impl Iterator<Item = &'a Path>) -> Self {
-        Self(roots.flat_map(|root| [Some(root.to_owned()), root.canonicalize().ok()]).flatten().collect())
+        let roots = roots.flat_map(|root| [Some(root.to_owned()), root.canonicalize().ok()]).flatten();
+        Self { roots: roots.collect(), is_revoked: AtomicBool::new(false) }
+    }
+
+    /// Makes all lookups fail, which ends work that has no other way to be cancelled.
+    pub fn revoke(&self) {
+        self.is_revoked.store(true, Ordering::Relaxed);
+    }
+
+    fn check(&self, call: &seccomp_notif) -> Result<(), Errno> {
+        if self.is_revoked.load(Ordering::Relaxed) {
+            return Err(Errno::CANCELED);
+        }
+        match path_of(call, &mut [0; 2 * PATH_MAX])? {
+            Some(path) if !self.contains(path) => Err(Errno::NOENT),
+            _ => Ok(()),
+        }
     }
 
     /// `a/../b` can be opened only if `a` exists, so each directory that `..` leaves must be visible, too.
     fn contains(&self, path: &Path) -> bool {
-        let mut prefix = PathBuf::new();
-        for component in path.components() {
-            if component == Component::ParentDir && !self.contains_end(&prefix) {
-                return false;
-            }
-            prefix.push(component);
-        }
-        path == OWN_PROGRAM || self.contains_end(path)
+        let mut left = path.ancestors().filter(|prefix| prefix.ends_with("..")).filter_map(Path::parent);
+        left.all(|dir| self.contains_end(dir)) && (path == OWN_PROGRAM || self.contains_end(path))
     }
 
     fn contains_end(&self, path: &Path) -> bool {
-        let is_inside = |path: &Path| self.0.iter().any(|root| path.starts_with(root));
+        let is_inside = |path: &Path| self.roots.iter().any(|root| path.starts_with(root));
         if is_inside(path) && path.components().all(|component| component != Component::ParentDir) {
             return true;
         }
-        match path.canonicalize() {
-            Ok(real) => is_inside(&real) || self.0.iter().any(|root| root.starts_with(&real)),
-            Err(_) => {
-                path.ancestors().find_map(|dir| dir.canonicalize().ok()).is_some_and(|dir| is_inside(&dir))
-            }
+        let buffer = &mut [0; PATH_MAX];
+        if let Ok(real) = canonicalize(path, buffer) {
+            return is_inside(real) || self.roots.iter().any(|root| root.starts_with(real));
         }
+        path.ancestors().find_map(|dir| canonicalize(dir, buffer).ok().map(is_inside)).unwrap_or(false)
     }
 }
 
 /// The absolute path of a call. `None` if it means a descriptor that is open already.
-fn path_of(call: &seccomp_notif) -> io::Result<Option<PathBuf>> {
+fn path_of<'a>(call: &seccomp_notif, buffer: &'a mut [u8; 2 * PATH_MAX]) -> Result<Option<&'a Path>, Errno> {
     let (dir, address) = match call.data.args {
         [dir, address, ..] if CALLS_AT.contains(&call.data.nr.into()) => (dir as i32, address),
         [address, ..] => (libc::AT_FDCWD, address),
@@ -152,19 +170,46 @@ fn path_of(call: &seccomp_notif) -> io::Result<Option<PathBuf>> {
     if address == 0 {
         return Ok(None);
     }
-    let mut buffer = [0; PATH_MAX];
-    let length = read_memory(call.pid, address as usize, &mut buffer)?;
-    let text = CStr::from_bytes_until_nul(&buffer[..length]).map_err(io::Error::other)?;
-    let path = Path::new(OsStr::from_bytes(text.to_bytes()));
-    if path.is_absolute() || text.is_empty() {
-        return Ok((!text.is_empty()).then(|| path.to_owned()));
-    }
-    let link = if dir == libc::AT_FDCWD { "cwd".into() } else { format!("fd/{dir}") };
-    Ok(Some(std::fs::read_link(format!("/proc/{}/{link}", call.pid))?.join(path)))
+    let mut memory = [0; PATH_MAX];
+    let length = read_memory(call.pid, address as usize, &mut memory)?;
+    let text = CStr::from_bytes_until_nul(&memory[..length]).or(Err(Errno::NAMETOOLONG))?.to_bytes();
+    let start = match (text.first(), dir) {
+        (None, _) => return Ok(None),
+        (Some(b'/'), _) => 0,
+        (Some(_), dir) => {
+            let target = &mut buffer[..PATH_MAX];
+            let end = match dir {
+                libc::AT_FDCWD => read_link(format_args!("/proc/{}/cwd", call.pid), target)?,
+                _ => read_link(format_args!("/proc/{}/fd/{dir}", call.pid), target)?,
+            };
+            buffer[end] = b'/';
+            end + 1
+        }
+    };
+    buffer[start..][..text.len()].copy_from_slice(text);
+    Ok(Some(Path::new(OsStr::from_bytes(&buffer[..start + text.len()]))))
+}
+
+/// As [`Path::canonicalize`], which allocates.
+fn canonicalize<'a>(path: &Path, buffer: &'a mut [u8; PATH_MAX]) -> Result<&'a Path, Errno> {
+    let text = path.as_os_str().as_bytes();
+    buffer.get_mut(..text.len()).ok_or(Errno::NAMETOOLONG)?.copy_from_slice(text);
+    *buffer.get_mut(text.len()).ok_or(Errno::NAMETOOLONG)? = 0;
+    let name = CStr::from_bytes_until_nul(buffer).or(Err(Errno::NAMETOOLONG))?;
+    let file = open(name, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+    let length = read_link(format_args!("/proc/self/fd/{}", file.as_raw_fd()), buffer)?;
+    Ok(Path::new(OsStr::from_bytes(&buffer[..length])))
+}
+
+/// Reads a link of `/proc`, and returns the length of its target.
+fn read_link(link: fmt::Arguments<'_>, target: &mut [u8]) -> Result<usize, Errno> {
+    let mut name = [0; 64];
+    name.as_mut_slice().write_fmt(link).or(Err(Errno::NAMETOOLONG))?;
+    readlinkat_raw(CWD, CStr::from_bytes_until_nul(&name).or(Err(Errno::NAMETOOLONG))?, target)
 }
 
 /// Fills `buffer` as far as the memory of the thread is mapped, and returns that length.
-fn read_memory(thread: u32, address: usize, buffer: &mut [u8; PATH_MAX]) -> io::Result<usize> {
+fn read_memory(thread: u32, address: usize, buffer: &mut [u8; PATH_MAX]) -> Result<usize, Errno> {
     let range = |start: usize, iov_len: usize| libc::iovec { iov_base: start as *mut _, iov_len };
     // A range is read as a whole or not at all, and the second page may not be mapped.
     let first = PATH_MAX - address % PATH_MAX;
@@ -172,5 +217,6 @@ fn read_memory(thread: u32, address: usize, buffer: &mut [u8; PATH_MAX]) -> io::
     let local = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: PATH_MAX };
     // SAFETY: only `buffer` is written, up to its length. The kernel checks the other addresses.
     let read = unsafe { libc::process_vm_readv(thread as i32, &raw const local, 1, remote.as_ptr(), 2, 0) };
-    usize::try_from(read).map_err(|_| io::Error::last_os_error())
+    usize::try_from(read)
+        .map_err(|_| Errno::from_io_error(&io::Error::last_os_error()).unwrap_or(Errno::FAULT))
 }

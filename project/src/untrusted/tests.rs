@@ -1,4 +1,9 @@
-use std::{fs, os::unix::fs::symlink};
+use std::{
+    alloc::{GlobalAlloc, Layout, System},
+    fs,
+    os::unix::fs::symlink,
+    sync::RwLock,
+};
 
 use tempfile::TempDir;
 
@@ -158,4 +163,43 @@ async fn a_confined_thread_has_no_other_file_no_program_and_no_socket() {
     });
     assert_eq!(allowed.await.unwrap(), [true, false, false, false]);
     assert!(fs::read(parent.path().join("private/1.sql")).is_ok());
+}
+
+/// Stands for the lock that the C library holds in `free`.
+static HEAP: RwLock<()> = RwLock::new(());
+
+struct LockedHeap;
+
+#[global_allocator]
+static ALLOCATOR: LockedHeap = LockedHeap;
+
+#[allow(unsafe_code, reason = "an allocator")]
+// SAFETY: it passes each call on.
+unsafe impl GlobalAlloc for LockedHeap {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        drop(HEAP.read());
+        // SAFETY: the caller's promise.
+        unsafe { System.alloc(layout) }
+    }
+
+    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
+        drop(HEAP.read());
+        // SAFETY: the caller's promise.
+        unsafe { System.dealloc(pointer, layout) }
+    }
+}
+
+#[tokio::test]
+async fn a_lookup_is_answered_while_its_caller_has_locked_the_heap() {
+    let parent = project(&[PAGE, ("sub/file", "")]);
+    let dir = parent.path().join("shop");
+    let confinement = Confinement::to(&dir);
+    let found = confinement.run(async move || {
+        let dir = fs::File::open(dir)?;
+        let paths =
+            [c"index.html", c"sub/../index.html", c"../private/none", c"/proc/sys/vm/overcommit_memory"];
+        let _locked = HEAP.write();
+        Ok(paths.map(|path| rustix::fs::statat(&dir, path, rustix::fs::AtFlags::empty()).is_ok()))
+    });
+    assert_eq!(found.await.unwrap(), [true, true, false, false]);
 }

@@ -86,6 +86,16 @@ pub fn debug_file(code: &Code, variable: impl Fn(&str) -> Option<String>) -> Opt
     found
 }
 
+/// The file that has the value of `SECRET_KEY`, if no code can replace that.
+pub fn secret_key_file(code: &Code) -> Option<String> {
+    let values = code.files().flat_map(|(file, text)| {
+        let values =
+            text.lines().filter_map(|line| line.strip_prefix("SECRET_KEY")?.trim_start().strip_prefix('='));
+        values.map(move |value| value.trim_start().starts_with('"').then_some(file))
+    });
+    values.collect::<Option<Vec<_>>>()?.pop().map(String::from)
+}
+
 /// Whether a Python expression with double quotes is known to be true: `True`, or a call that reads a variable with a default.
 fn is_on(expression: &str, variable: impl Fn(&str) -> Option<String>) -> bool {
     let expression = expression.split('#').next().unwrap_or_default().trim();

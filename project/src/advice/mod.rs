@@ -23,7 +23,7 @@ pub mod server_code; // The code that a static site would drop or publish.
 pub mod shipped_databases;
 pub mod sql;
 pub mod table_setup; // Tables that only a script creates.
-pub mod undeclared_names; // Stores and secrets that no file declares.
+pub mod undeclared_names; // Bindings and variables that no file declares.
 
 use serde::Serialize;
 

@@ -1,4 +1,4 @@
-//! Finds a store or a secret that a JavaScript handler needs, and that no file declares, as when its author has added it in
+//! Finds a binding or a variable that a JavaScript handler needs, and that no file declares, as when its author has added it in
 //! Cloudflare's dashboard. The application would be ready, and fail the requests that need it.
 
 use std::{
@@ -27,8 +27,12 @@ enum Kind {
     Database,
     /// A key-value store or a bucket.
     Store,
-    /// Or another variable that its type requires.
+    /// Or any other value that the code neither tests nor has a default for.
     Secret,
+    Queue,
+    Service,
+    /// Such as a Durable Object's namespace.
+    OtherBinding,
 }
 
 impl UndeclaredName {
@@ -41,7 +45,7 @@ impl UndeclaredName {
             sources.split(|letter: char| !letter.is_alphanumeric() && letter != '_').collect();
         for (name, uses) in env_reads::find(&code).into_iter().filter(|(name, _)| own.contains(name)) {
             let is_named = |words: &[&str]| name.rsplit('_').next().is_some_and(|last| words.contains(&last));
-            let kind = match (types.get(name).copied(), uses.store_method.as_deref()) {
+            let kind = match (types.get(name).copied(), uses.store_method) {
                 (Some(Type::Optional), _) if !uses.is_demanded => continue,
                 (Some(Type::Binding(kind)), _) => kind,
                 _ if uses.has_default => continue,
@@ -53,8 +57,10 @@ impl UndeclaredName {
                 }
                 (None | Some(Type::Optional), _) if !uses.is_text && is_named(&STORE_WORDS) => Kind::Store,
                 _ if uses.is_tested && !uses.is_demanded => continue,
-                (Some(Type::Text), _) if is_constant(name) && may_be_needed(name) => Kind::Secret,
                 _ if is_named(&SECRET_WORDS) => Kind::Secret,
+                _ if uses.may_be_empty || !is_constant(name) || !may_be_needed(name) => continue,
+                (Some(Type::Text), _) => Kind::Secret,
+                _ if uses.is_certain => uses.method.map_or(Kind::Secret, Kind::of_other_method),
                 _ => continue,
             };
             found.entry(name).or_insert(kind);
@@ -67,16 +73,30 @@ impl UndeclaredName {
         self.kind == Kind::Secret
     }
 
-    /// For a store.
+    /// For a binding.
     pub fn describe(&self) -> String {
-        let (key, other) = match self.kind {
-            Kind::Database => ("d1_databases", ""),
-            _ => ("kv_namespaces", ", or as one of `r2_buckets`"),
+        let name = &self.name;
+        let list = |key: &str, more: &str| format!(r#""{key}": [{{ "binding": "{name}"{more} }}]"#);
+        let (noun, example) = match self.kind {
+            Kind::Database => ("store", format!(", as in {{ {} }}", list("d1_databases", ""))),
+            Kind::Store => {
+                ("store", format!(", as in {{ {} }}, or as one of `r2_buckets`", list("kv_namespaces", "")))
+            }
+            Kind::Queue => (
+                "queue",
+                format!(r#", as in {{ "queues": {{ {} }} }}"#, list("producers", r#", "queue": "NAME""#)),
+            ),
+            Kind::Service => (
+                "binding",
+                format!(
+                    ", as in {{ {} }}, or as the `binding` of `assets`",
+                    list("services", r#", "service": "NAME""#)
+                ),
+            ),
+            Kind::OtherBinding | Kind::Secret => ("binding", String::new()),
         };
         format!(
-            "the code uses the store {name}, which no wrangler file declares: add it to wrangler.jsonc, as in \
-             {{ \"{key}\": [{{ \"binding\": \"{name}\" }}] }}{other}",
-            name = self.name
+            "the code uses the {noun} {name}, which no wrangler file declares: add it to wrangler.jsonc{example}"
         )
     }
 }
@@ -87,6 +107,17 @@ impl Kind {
             Self::Database
         } else {
             Self::Store
+        }
+    }
+
+    /// For a method that no store has.
+    fn of_other_method(method: &str) -> Self {
+        match method {
+            "send" | "sendBatch" => Self::Queue,
+            "connect" | "fetch" => Self::Service,
+            "create" | "getByName" | "idFromName" | "idFromString" | "limit" | "newUniqueId" | "query"
+            | "run" | "writeDataPoint" => Self::OtherBinding,
+            _ => Self::Secret,
         }
     }
 }
@@ -176,10 +207,10 @@ mod tests {
             ("env.FILES?.put(a, b)", None),
             ("api = { V1: app }; api.V1.put(a)", None),
             ("var $AB = new Map(); $AB.get(a); aCD.get(a)", None),
-            ("const { LINKS, NAME } = c.env; LINKS.get(NAME)", Some(("LINKS", Store))),
+            ("const { LINKS, NAME } = c.env; LINKS.get(NAME ?? a)", Some(("LINKS", Store))),
             ("const {\n  LINKS: links\n} = env(c);\nif (links) links.get(a)", Some(("LINKS", Store))),
             ("const db = env.NOTES; if (!db) return; db.prepare(sql)", Some(("NOTES", Database))),
-            ("const url = env.URL_A; fetch(url)", None),
+            ("const url = env.URL_A; fetch(url)", Some(("URL_A", Secret))),
             ("page = `<script>\nAPI.get(a)</script>`", None),
             ("// env.KV.put(a, b)", None),
             ("async fetch(request, { LINKS }) {\n  LINKS.get(a)", Some(("LINKS", Store))),
@@ -198,11 +229,12 @@ mod tests {
             ("new Dialect({ database: c.env[\"TODO_D1\"] })", Some(("TODO_D1", Database))),
             ("if (!env.LINKS_KV) return fail();\nopen(env.LINKS_KV)", Some(("LINKS_KV", Store))),
             ("if (!c.env.main) fail(); drizzle(c.env.main)", Some(("main", Database))),
-            ("fetch(`https://${env.LOG_BUCKET}/`, Number(env.REDIS_DB))", None),
+            ("fetch(`https://${env.LOG_BUCKET}/`)", Some(("LOG_BUCKET", Secret))),
+            ("open(Number(env.REDIS_DB))", Some(("REDIS_DB", Secret))),
             ("open(env.POSTS)", Some(("POSTS", Store))),
             ("drizzle(env.MY_DB, env.FILES)", None),
             ("if (!env.FILES) {\n  throw new Error();\n}\nenv.FILES.put(a)", Some(("FILES", Store))),
-            ("use(env.S3_BUCKET && a, env.DB_NAME, env.REDIS_DB || 0)", None),
+            ("use(env.S3_BUCKET && a, env.DB_NAME ?? a, env.REDIS_DB || 0)", None),
         ]);
         assert_eq!(UndeclaredName::find("drizzle(env.DB)", "", "use(env.OTHER)"), []);
     }
@@ -224,16 +256,76 @@ mod tests {
             ("if (!env.JWT_SECRET) return text.slice(0, 500);", None),
             ("if (await verify(token, process.env.JWT_SECRET)) admit()", needed),
             ("const key = env.JWT_SECRET;\nif (!key) {\n  throw new Error();\n}", needed),
-            ("if (!env.A || !env.JWT_SECRET) return c.json({\n  error\n}, 500);", needed),
+            ("if (!a || !env.JWT_SECRET) return c.json({\n  error\n}, 500);", needed),
             ("if (env.LOGIN && !env.JWT_SECRET) throw new Error();", None),
             ("if (!env.JWT_SECRET) return next();\nsign(env.JWT_SECRET)", None),
             ("if (env.JWT_SECRET) sign(env.JWT_SECRET)", None),
             ("sign(env.JWT_SECRET ?? random())", None),
             ("const { JWT_SECRET = \"a\" } = env;\nsign(JWT_SECRET)", None),
             ("all = { key: env.JWT_SECRET };\nall.key && sign(all.key)", None),
-            ("send(env.MAIL_KEY, env.KEY_COUNT, env.PORT)", None),
+            ("send(env.MAIL_KEY, row.KEY_COUNT, env.PORT, env.TITLE || \"\")", None),
+            ("given === (env.JWT_SECRET || \"\")", needed),
+            ("const key = env.JWT_SECRET ?? \"\";\nif (key) sign(key)", None),
             ("check(header, env.USERNAME)", Some(("USERNAME", Secret))),
             ("check(header, env.OWNER)", Some(("OWNER", Secret))),
         ]);
+    }
+
+    #[test]
+    fn a_value_is_followed_into_the_function_that_gets_it() {
+        let (store, secret) = (Some(("LINKS", Store)), Some(("JWT_SECRET", Secret)));
+        check(&[
+            ("async function load(a, kv) {\n  kv.get(a);\n}\nload(f(a, b), env.LINKS)", store),
+            (
+                "var load = (kv) => {\n  find(kv);\n};\nfunction find(s) {\n  s.list();\n}\nload(c.env.LINKS)",
+                store,
+            ),
+            (
+                "var All = class {\n  kv;\n  constructor(kv) {\n    this.kv = kv;\n  }\n  a() {\n    this.kv.get(a);\n  }\n};\nnew All(env.LINKS)",
+                store,
+            ),
+            ("function load(kv) {\n  load(kv);\n}\nload(env.LINKS)", Some(("LINKS", Secret))),
+            ("function admit(key) {\n  if (!key) return true;\n}\nadmit(env.JWT_SECRET)", None),
+            ("function admit(key = a) {\n}\nadmit(env.JWT_SECRET)", None),
+            (
+                "function admit(key) {\n  sign(key);\n}\nfunction b(key) {\n  if (key) a();\n}\nadmit(env.JWT_SECRET)",
+                secret,
+            ),
+            ("function admit(a, key) {\n  if (a) sign(key);\n}\nadmit(a, env.JWT_SECRET)", secret),
+        ]);
+    }
+
+    #[test]
+    fn any_other_name_that_the_code_cannot_do_without_is_needed() {
+        check(&[
+            ("await env.JOBS.send(a)", Some(("JOBS", Queue))),
+            ("env.AUTH.fetch(a)", Some(("AUTH", Service))),
+            ("env.ROOMS.idFromName(a)", Some(("ROOMS", OtherBinding))),
+            ("env.ORIGINS.split(a)", Some(("ORIGINS", Secret))),
+            ("open({ store: env.LINKS })", Some(("LINKS", Secret))),
+            ("env.STATS?.writeDataPoint(a); if (env.JOBS) env.JOBS.send(a)", None),
+            ("env.MODE === \"a\" ? a : env.mode", None),
+        ]);
+    }
+
+    #[test]
+    fn a_service_worker_needs_the_constants_that_it_does_not_define() {
+        let cases = [
+            ("if (given === PASSWORD) admit()", Some(("PASSWORD", Secret))),
+            ("if (a) {\n  use(a ? TITLE : b);\n}", Some(("TITLE", Secret))),
+            ("const a = TITLE || b;", Some(("TITLE", Secret))),
+            ("if (isAdmin(ADMIN)) {\n}", Some(("ADMIN", Secret))),
+            ("use(typeof TITLE === \"undefined\" ? a : TITLE)", None),
+            (
+                "var TITLE = a, MORE, LAST;\nuse(TITLE, MORE, LAST, new URL(a), JSON.parse(a), { KEY: 1 }, a.b)",
+                None,
+            ),
+            ("var { TITLE, a: MORE } = all;\nuse(TITLE, MORE)", None),
+            ("function show(TITLE, a) {\n  use(TITLE, (MORE) => MORE);\n}", None),
+            ("for (const TITLE of all) use(TITLE)", None),
+        ];
+        for (code, expected) in cases {
+            check(&[(&format!("addEventListener(\"fetch\", a);\n{code}"), expected), (code, None)]);
+        }
     }
 }

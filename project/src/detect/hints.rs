@@ -39,6 +39,16 @@ pub fn explain(tree: &Tree, refusal: anyhow::Error) -> anyhow::Error {
         .filter(|name| is_example(name) && tree.has(name))
         .collect();
     let mut hints = Vec::new();
+    let dir_with = |name: &str| {
+        let files = tree.files(|entry| entry.depth() <= MAX_DEPTH).filter(|path| path.ends_with(name));
+        let dir = files
+            .filter_map(|path| Some(path.parent()?.to_owned()))
+            .min_by_key(|dir| dir.components().count());
+        dir.filter(|dir| dir != tree.dir())
+    };
+    if let Some(dir) = dir_with("manage.py") {
+        hints.push(format!("{} has a Django project: deploy that directory", tree.relative(&dir).display()));
+    }
     let projects = subprojects(tree);
     if let Some(first) = projects.first() {
         hints.push(format!(
@@ -46,6 +56,10 @@ pub fn explain(tree: &Tree, refusal: anyhow::Error) -> anyhow::Error {
             list(&projects),
             path_argument(&tree.path(first))
         ));
+    }
+    if let Some(dir) = dir_with("index.html").filter(|_| hints.is_empty()) {
+        let dir = tree.relative(&dir).display().to_string();
+        hints.push(format!("if {dir} has the finished site, put `assets = {dir:?}` into naru.toml"));
     }
     let has_usual = dockerfile::FILE_NAMES.iter().any(|name| tree.has(name));
     if let Some(first) = dockerfiles.iter().min_by_key(|path| path.contains("dev")).filter(|_| !has_usual) {
@@ -56,12 +70,6 @@ pub fn explain(tree: &Tree, refusal: anyhow::Error) -> anyhow::Error {
     }
     if !examples.is_empty() {
         hints.push(format!("it may also need copies of its example files: {}", list(&examples)));
-    }
-    let scripts = tree.files(|entry| entry.depth() <= MAX_DEPTH).filter(|path| path.ends_with("manage.py"));
-    if let Some(dir) =
-        scripts.filter_map(|path| Some(path.parent()?.to_owned())).find(|dir| dir != tree.dir())
-    {
-        hints.push(format!("{} has a Django project: deploy that directory", tree.relative(&dir).display()));
     }
     if hints.is_empty() { refusal } else { anyhow!("{refusal:#}; {}", hints.join("; ")) }
 }
@@ -117,5 +125,6 @@ mod tests {
         assert!(explain_with("apps/web/package.json").contains("subdirectory (apps/web), deploy"));
         assert!(explain_with("apps/api/wrangler.toml").contains("(apps/api, apps/web)"));
         assert_eq!(explain_with("go.mod"), "refused");
+        assert!(explain_with("docs/index.html").ends_with("put `assets = \"docs\"` into naru.toml"));
     }
 }

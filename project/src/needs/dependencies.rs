@@ -84,11 +84,12 @@ pub(super) fn check(
         let flags: Vec<_> = names.iter().map(|name| format!("--secret {name}=VALUE")).collect();
         let source = listed.first().filter(|_| listed.len() == names.len());
         bail!(
-            "{} {}, for which the code seems to have no default: give {}; if the application works without one, list \
+            "{} {}, for which the code seems to have no default: give {}{}; if the application works without one, list \
              it as `allow-missing` in naru.toml, or deploy with {}",
             source.map_or_else(|| "the project reads".into(), |first| format!("{} lists", first.example)),
             names.join(", "),
             flags.join(" "),
+            if secrets.is_empty() { "" } else { ", or declare a binding in the wrangler file" },
             imports::flags(waivers.iter().map(String::as_str).chain(names.iter().copied()))
         );
     }

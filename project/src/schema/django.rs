@@ -70,6 +70,11 @@ impl Plan {
         Ok(django::debug_file(&code, variable))
     }
 
+    /// The file that has the value of Django's `SECRET_KEY`, if no code can replace that.
+    pub fn django_secret_key_file(&self) -> anyhow::Result<Option<String>> {
+        Ok(self.django_code()?.as_ref().and_then(django::secret_key_file))
+    }
+
     /// Whether a Dockerfile builds it, and so decides how it starts.
     pub fn has_dockerfile(&self) -> bool {
         self.is_linux() && self.linux_reason().is_none()
@@ -87,6 +92,19 @@ impl Plan {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_secret_key_is_in_the_code_unless_other_code_replaces_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let key_file = |name: &str, text: &str| {
+            fs::write(dir.path().join(name), text).unwrap();
+            Plan::detect(dir.path()).unwrap().unwrap().django_secret_key_file().unwrap()
+        };
+        fs::write(dir.path().join("manage.py"), "").unwrap();
+        assert_eq!(key_file("Dockerfile", "FROM python"), None);
+        assert_eq!(key_file("base.py", "SECRET_KEY = 'django-insecure-1'").as_deref(), Some("base.py"));
+        assert_eq!(key_file("live.py", "SECRET_KEY = os.environ['KEY']"), None);
+    }
 
     #[test]
     fn a_dockerfile_gets_migrations_unless_its_start_runs_them_or_hides_the_database() {

@@ -18,6 +18,13 @@ pub async fn check(
 ) -> anyhow::Result<()> {
     let is_public = spec.expose.unwrap_or_default() == Exposure::Public;
     let Some(project) = project.filter(|project| is_public && project.is_django()) else { return Ok(()) };
+    if let Some(file) = project.django_secret_key_file()? {
+        eprintln!(
+            "naru: warning: {} has the value of SECRET_KEY, so whoever has the code can forge what Django signs: read it from \
+             `os.environ`, and give a new one with --secret",
+            output::printable(&file, &[])
+        );
+    }
     let has_own_server = !project.has_dockerfile() && spec.version.args.is_empty();
     let is_local =
         has_own_server && spec.hosts.iter().all(|entry| Address::new(entry).host.ends_with(".localhost"));

@@ -27,6 +27,13 @@ const HASHES = [
     ),
     advice: "scrypt of node:crypto",
   },
+  // Lucia has a copy of its own.
+  {
+    name: "scrypt",
+    mark: "Scrypt: N must be larger than 1",
+    head: functionHead(3, String.raw`\s*(?:const|let|var) \{ N\b[^}]*\} = [^}]{0,400}Scrypt: N must be larger than 1`),
+    advice: "scrypt of node:crypto",
+  },
 ];
 
 /** Returns esbuild's output with the calls. They are at the ends of lines, so its source map stays right. */
@@ -34,7 +41,7 @@ export function replacePasswordHashes(code) {
   for (const { name, mark, head, advice } of HASHES) {
     if (!code.includes(mark)) continue;
     const replaced = code.replace(head, `$& return ${HOST}.${name}($1);`);
-    if (replaced === code) {
+    if (!replaced.includes(`${HOST}.${name}(`)) {
       console.error(
         `naru: warning: the bundle's ${name} is interpreted, and takes about 15 s a password: use ${advice}`,
       );

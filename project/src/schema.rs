@@ -8,6 +8,7 @@ mod django;
 mod nested; // The schemas in the subdirectories of a Worker or a Spin application.
 mod python;
 mod shipped; // SQLite files among the project's.
+mod worker; // Tables that nothing creates.
 
 use std::{
     collections::BTreeSet,

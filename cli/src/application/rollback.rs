@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, path::Path};
 
 use anyhow::{Context as _, ensure};
 use naru_application::{
-    Application, ApplicationSpec, Exposure, Handlers, ProgramKind, VersionRecord,
+    Application, ApplicationSpec, Exposure, ProgramKind, VersionRecord,
     claim::patched_stores,
     commits,
     names::{FILE_KEYS, TRIGGER_KEY},
@@ -27,6 +27,8 @@ struct Rollback {
     /// The queues of other applications that the version sends to, and the serving one does not.
     new_targets: BTreeSet<String>,
     gains_queue: bool,
+    /// The queues that the version lacks. Each stays while another application sends to it.
+    newer_queues: BTreeSet<String>,
 }
 
 pub async fn rollback(args: RollbackArgs) -> anyhow::Result<()> {
@@ -54,18 +56,54 @@ pub async fn rollback(args: RollbackArgs) -> anyhow::Result<()> {
     handlers::check_targets(&rollbacks).await?;
     // The reverse of a deployment's order: callers go back before the members that they call. But a queue precedes its senders.
     rollbacks.reverse();
-    rollbacks.sort_by_key(|Rollback { wanted, gains_queue, .. }| {
-        (!gains_queue, wanted.spec.expose.unwrap_or_default() != Exposure::Public)
+    rollbacks.sort_by_key(|Rollback { wanted, gains_queue, newer_queues, .. }| {
+        (!gains_queue, !newer_queues.is_empty(), wanted.spec.expose.unwrap_or_default() != Exposure::Public)
     });
-    for Rollback { api, wanted, notes, .. } in rollbacks {
-        let written = api.write(&wanted).await?;
-        for note in notes {
+    let targets: BTreeSet<_> = rollbacks.iter().flat_map(|rollback| rollback.new_targets.clone()).collect();
+    for rollback in &mut rollbacks {
+        rollback.drop_unused_queues(&targets).await?;
+        rollback.write(&args).await?;
+    }
+    // A sender may have gone back after the owner of its queue.
+    for rollback in rollbacks.iter_mut().filter(|rollback| !rollback.newer_queues.is_empty()) {
+        rollback.wanted = rollback.api.existing().await?;
+        rollback.drop_unused_queues(&targets).await?;
+        if !rollback.notes.is_empty() {
+            rollback.write(&args).await?;
+        }
+        for queue in &rollback.newer_queues {
+            let name = &rollback.api.application.name;
+            eprintln!("naru: {name} keeps the newer queue {queue}, because another application sends to it");
+        }
+    }
+    Ok(())
+}
+
+impl Rollback {
+    /// `targets` are the queues that the restored versions will send to.
+    async fn drop_unused_queues(&mut self, targets: &BTreeSet<String>) -> anyhow::Result<()> {
+        if !self.newer_queues.is_empty() {
+            let (name, sent_to) =
+                (&self.api.application.name, &handlers::sent_to(&self.api).await? | targets);
+            self.notes.extend(handlers::drop_unused(
+                name,
+                &mut self.wanted.spec,
+                &mut self.newer_queues,
+                &sent_to,
+            ));
+        }
+        Ok(())
+    }
+
+    async fn write(&mut self, args: &RollbackArgs) -> anyhow::Result<()> {
+        let written = self.api.write(&self.wanted).await?;
+        for note in self.notes.drain(..) {
             eprintln!("naru: {}", output::printable(&note, &[]));
         }
         let goal = Goal { written: &written, secrets_version: None, is_version_fixed: true };
-        rollout::finish_within(&api, &goal, args.wait.timeout).await?;
+        rollout::finish_within(&self.api, &goal, args.wait.timeout).await?;
+        Ok(())
     }
-    Ok(())
 }
 
 fn no_version(api: &ApplicationApi, commit: &str) -> String {
@@ -140,9 +178,9 @@ async fn prepare(
     let mut copies = current.status.iter().flat_map(|status| &status.history);
     let original = copies.find(|other| other.version == record.version && other.handlers.is_some());
     let earlier = original.filter(|_| args.commit.is_some()).unwrap_or(record).handlers.as_ref();
-    if let Some(earlier) = earlier.filter(|earlier| **earlier != Handlers::of(&current.spec)) {
-        notes.extend(handlers::restore(name, &mut wanted.spec, earlier, &handlers::sent_to(&api).await?));
-    }
+    let restored = earlier.map(|earlier| handlers::restore(name, &mut wanted.spec, earlier));
+    let (handler_notes, newer_queues) = restored.unwrap_or_default();
+    notes.extend(handler_notes);
     let gains_queue = wanted.spec.queues.iter().any(|queue| !current.spec.queues.contains(queue));
     record_restored_keys(&current, &mut wanted);
     record_return(&mut wanted, record);
@@ -163,5 +201,5 @@ async fn prepare(
         .extend(failing.map(|failing| format!("version {} has failed most of its requests", failing.number)));
     let hidden = record.version.env.keys().filter(|variable| secrets.contains(*variable));
     notes.extend(hidden.map(|variable| format!("{variable} is a secret now, and keeps its current value")));
-    Ok(Rollback { api, wanted, notes, new_targets, gains_queue })
+    Ok(Rollback { api, wanted, notes, new_targets, gains_queue, newer_queues })
 }

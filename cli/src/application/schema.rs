@@ -273,6 +273,19 @@ async fn check_database(
     }
 
     let lacks_release = version.release.is_empty() && !declines(wanted, "release");
+    if serving.is_none()
+        && version.release.is_empty()
+        && version.migrations.is_none()
+        && !declines(wanted, "migrations")
+        && project.unapplied_schema(&args.settings.program).is_none()
+        && let Some(file) = project.query_without_tables()?
+    {
+        ensure!(
+            is_filled().await?,
+            "{file} queries tables, but the database of {name} has none, and no code seems to create them: put the \
+             statements that do into migrations/0001.sql; {DECLINE}"
+        );
+    }
     // A Linux server has its database on its volume.
     if project.linux_reason().is_some()
         && lacks_release

@@ -26,13 +26,18 @@ export function buildRows({ workloads, cronJobs, seesPods }, telemetry, statuses
     const key = keyOf(status.namespace, trackId(status.name, status.track));
     const deployment = [workloads.get(key)].find((found) => found && isTrack(found));
     const row = applicationRow(status, deployment, telemetry?.byKey.get(key), telemetry?.end);
-    byKey.set(row.key, row);
+    const canaryKey = keyOf(status.namespace, trackId(status.name, 'canary'));
+    const ended = !workloads.get(canaryKey)?.controller && telemetry?.byKey.get(canaryKey);
+    byKey.set(row.key, ended && row.traffic ? { ...row, traffic: withCallsOf(ended, row.traffic) } : row);
   }
   for (const [key, traffic] of seesPods ? [] : (telemetry?.byKey ?? [])) {
     if (!byKey.has(key)) byKey.set(key, { ...absentWorkload(traffic.metadata.namespace, traffic.metadata.name), traffic });
   }
   return { rows: [...byKey.values()].filter((workload) => !parts.has(workload)), byKey };
 }
+
+/** A canary that has ended has no row, so the map gives its calls to the application. */
+const withCallsOf = ({ calls, routes }, traffic) => ({ ...traffic, calls: [...traffic.calls, ...calls], routes: [...traffic.routes, ...routes] });
 
 /** Whether it is an application's Deployment, or the pods that a deleted one has left. */
 const isTrack = ({ kind, labels, controller }) =>

@@ -22,7 +22,7 @@ function rows({ controllers = [deployment('web')], traffic = {}, statuses, ...ot
   const built = buildWorkloads({ controllers, pods: [], services: [], ingresses: [], gateways: [], httpRoutes: [], warnings: [] });
   const record = ([name, counts]) => {
     const intervals = counts.map(([errors, requests], index) => ({ start: index * 5, errors, requests }));
-    return [`shop/deployment.${name}`, { metadata: metadata(`deployment.${name}`), intervals, calls: [], routes: [] }];
+    return [`shop/deployment.${name}`, { metadata: metadata(`deployment.${name}`), intervals, calls: [name], routes: [] }];
   };
   const telemetry = { end: 100, byKey: new Map(Object.entries(traffic).map(record)) };
   return buildRows({ ...built, cronJobs: [], seesPods: true, ...others }, telemetry, statuses).rows;
@@ -45,6 +45,12 @@ test("another's Deployment of the same name is not the application's", () => {
 test("a version's traffic begins where the API says", () => {
   const [web] = rows({ traffic: { web: [[9, 9], [0, 1]] }, statuses: [status({ countedSince: '1970-01-01T00:00:05Z' })] });
   assert.deepEqual(web.traffic.intervals.map(({ start }) => start), [5]);
+});
+
+test('an application has the calls of a canary that has ended', () => {
+  const objects = { traffic: { web: [[0, 1]], 'web-canary': [[0, 1]] }, statuses: [status()] };
+  assert.deepEqual(rows(objects)[0].traffic.calls, ['web', 'web-canary']);
+  assert.deepEqual(rows({ ...objects, controllers: ['web', 'web-canary'].map((name) => deployment(name)) })[0].traffic.calls, ['web']);
 });
 
 test('a deleted workload has no row, unless telemetry is all that the user may see', () => {

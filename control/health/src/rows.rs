@@ -143,7 +143,9 @@ pub(crate) fn rows_of(objects: &NamespaceObjects, application: &Application) -> 
     let row = |track, version: Option<i64>, traffic_percent| {
         let pods = deployment(objects, &name, track).map(|deployment| {
             let since = version.and_then(|number| version_traffic::took_over_at(&status, number, deployment));
-            observe(objects, &name, track, deployment, since)
+            // Nodes may still have the requests of a deleted application of this name.
+            let created = application.metadata.creation_timestamp.as_ref().map(|time| time.0);
+            observe(objects, &name, track, deployment, since.or(created))
         });
         TrackStatus {
             version,

@@ -35,16 +35,17 @@ impl From<Workload> for WorkloadTraffic {
 }
 
 /// The numbers of the latest errors and requests, if most of these requests have failed. Older intervals are left out, so
-/// that a fault and its fix both show at once.
+/// that a fault and its fix both show at once. A fault is counted from its beginning.
 pub fn mostly_failed(intervals: &[Interval]) -> Option<(u64, u64)> {
     let mut latest_first: Vec<_> = intervals.iter().collect();
     latest_first.sort_by_key(|interval| std::cmp::Reverse(interval.start));
     let (mut errors, mut requests) = (0, 0);
     for interval in latest_first {
-        (errors, requests) = (errors + interval.errors, requests + interval.requests);
-        if requests >= HEALTH_SAMPLE {
+        let fault_goes_on = errors * 2 > requests && interval.errors * 2 > interval.requests;
+        if requests >= HEALTH_SAMPLE && !fault_goes_on {
             break;
         }
+        (errors, requests) = (errors + interval.errors, requests + interval.requests);
     }
     (errors * 2 > requests).then_some((errors, requests))
 }
@@ -90,6 +91,10 @@ mod tests {
         assert_eq!(mostly_failed(&[]), None);
         assert_eq!(mostly_failed(&[interval(0, 0, 900), interval(5, 9, 10)]), Some((9, 10)));
         assert_eq!(mostly_failed(&[interval(0, 900, 900), interval(5, 0, 10)]), None);
+        assert_eq!(
+            mostly_failed(&[interval(0, 0, 9), interval(5, 30, 30), interval(10, 12, 12)]),
+            Some((42, 42))
+        );
         assert_eq!(mostly_failed(&[interval(0, 0, 20), interval(5, 1, 1)]), None);
         let since =
             failing_since(&[interval(0, 9, 9), interval(5, 0, 9), interval(20, 9, 9), interval(40, 9, 9)]);

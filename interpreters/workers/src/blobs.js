@@ -119,19 +119,54 @@ export class Blobs {
   }
 
   /**
+   * Yields lists of keys, of which each has all that sort after those of the lists before it and up to its own `end`. Together
+   * they have all keys that begin with `prefix` and follow `after`, and may have others. The last has no `end`.
+   * @param {string} prefix
+   * @param {string} after
+   * @returns {Generator<{ keys: string[], end?: string }>}
+   */
+  *keysInSteps(prefix, after) {
+    const container = this.#existing();
+    if (!container) return;
+    const page = (/** @type {string} */ start) => callHost("R2 list", () => host().blobstore.listing.namesAfter(container, start));
+    // An escaped segment begins with `%`, so only in the folders above a boundary can it be on the wrong side of that.
+    const probed = new Set();
+    const escapedAbove = (/** @type {string} */ boundary) => {
+      const marks = ["", ...boundary.matchAll(/\//g).map(({ index }) => boundary.slice(0, index + 1))].map((folder) => `${folder}%`);
+      return marks.filter((mark) => !probed.has(mark) && probed.add(mark)).flatMap((mark) => [...this.namesWithPrefix(mark, "")]);
+    };
+    let start = sortKey(after) > sortKey(prefix) ? after : justBefore(prefix);
+    let names;
+    try {
+      names = page(start);
+    } catch (error) {
+      if (!error.message.includes("a sorted listing needs")) throw error;
+      return yield { keys: [...this.keys()] };
+    }
+    for (let escaped = start ? [...escapedAbove(start), ...escapedAbove(prefix)] : []; ; escaped = []) {
+      start = names.at(-1);
+      if (names.length < PAGE_NAMES || (!start.startsWith(prefix) && sortKey(start) > sortKey(prefix))) {
+        return yield { keys: [...escaped, ...names].map(keyOf) };
+      }
+      yield { keys: [...escaped, ...names, ...escapedAbove(start)].map(keyOf), end: start };
+      names = page(start);
+    }
+  }
+
+  /**
    * Yields the names that begin with `prefix` and follow `after`, sorted. Only for keys that need no escaping.
-   * @param {string} prefix ASCII.
+   * @param {string} prefix
    * @param {string} after
    * @returns {Generator<string>}
    */
   *namesWithPrefix(prefix, after) {
     const container = this.#existing();
-    const before = prefix && `${prefix.slice(0, -1)}${String.fromCharCode(prefix.charCodeAt(prefix.length - 1) - 1)}\u{10ffff}`;
+    const before = justBefore(prefix);
     for (let start = after > before ? after : before; container; ) {
       const names = callHost("R2 list", () => host().blobstore.listing.namesAfter(container, start));
       for (const name of names) {
-        if (!name.startsWith(prefix)) return;
-        yield name;
+        if (name.startsWith(prefix)) yield name;
+        else if (sortKey(name) > sortKey(prefix)) return;
       }
       if (names.length < PAGE_NAMES) return;
       start = names.at(-1);
@@ -203,6 +238,18 @@ function unlessMissing(call) {
     if (/^R2: (container|object) not found$/.test(error.message)) return undefined;
     throw error;
   }
+}
+
+/** R2 sorts by the bytes of UTF-8. In UTF-16, surrogate pairs would come too early. */
+export function sortKey(name) {
+  return name.replace(/[\ud800-\udbff]/g, "\uffff$&");
+}
+
+/** A text that sorts before `prefix`, with few names between them. */
+function justBefore(prefix) {
+  const characters = [...prefix];
+  const previous = (characters.pop()?.codePointAt(0) ?? 0) - 1;
+  return characters.join("") + (previous < 0 ? "" : `${String.fromCodePoint(previous === 0xdfff ? 0xd7ff : previous)}\u{10ffff}`);
 }
 
 function writeAll(stream, bytes) {

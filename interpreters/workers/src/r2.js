@@ -1,6 +1,6 @@
 // A container of blobs with the methods of R2: https://developers.cloudflare.com/r2/api/workers/workers-api-reference/
 
-import { Blobs } from "./blobs.js";
+import { Blobs, sortKey } from "./blobs.js";
 import { chunksOf } from "./host.js";
 import { R2MultipartUpload } from "./r2-multipart.js";
 import { R2Object, R2ObjectBody } from "./r2-object.js";
@@ -72,7 +72,7 @@ export class R2Bucket {
     const limit = Math.trunc(settings.limit ?? MAX_PAGE_ENTRIES);
     if (!(limit >= 1 && limit <= MAX_PAGE_ENTRIES))
       throw r2Error("InvalidMaxKeys", `the limit must be from 1 to ${MAX_PAGE_ENTRIES}`);
-    const entries = this.#entries(settings);
+    const entries = this.#entries(settings, limit);
     const page = entries.slice(0, limit);
     const objects = page.flatMap(({ name, isPrefix }) => {
       const stored = !isPrefix && this.#blobs.open(name, false);
@@ -95,24 +95,27 @@ export class R2Bucket {
     return new R2MultipartUpload(this.#blobs, this.#uploads, checkedKey(key), `${uploadId}`);
   }
 
-  /** The keys and common prefixes that follow the cursor, sorted. */
-  #entries({ prefix, delimiter, cursor, startAfter }) {
+  /** The keys and common prefixes that follow the cursor, sorted. If there are more than `limit`, only those first ones are certain. */
+  #entries({ prefix, delimiter, cursor, startAfter }, limit) {
     prefix = `${prefix ?? ""}`.toWellFormed();
     const lastKey = startAfter == null ? undefined : sortKey(`${startAfter}`);
-    const lastName = cursor ? sortKey(Buffer.from(cursor, "hex").toString().slice(1)) : undefined;
+    const after = cursor ? Buffer.from(cursor, "hex").toString().slice(1) : "";
+    const lastName = cursor ? sortKey(after) : undefined;
     const entries = new Map();
-    for (const key of this.#blobs.keys()) {
-      if (!key.startsWith(prefix) || (lastKey !== undefined && sortKey(key) <= lastKey)) continue;
-      const end = delimiter ? key.indexOf(delimiter, prefix.length) : -1;
-      const name = end < 0 ? key : key.slice(0, end + delimiter.length);
-      const position = sortKey(name);
-      if (lastName === undefined || position > lastName) entries.set(position, { name, isPrefix: end >= 0 });
+    // After a common prefix, the listing goes on behind all of its keys.
+    const isCommon = delimiter && after.includes(delimiter, prefix.length);
+    const start = cursor ? `${after}${isCommon ? "\u{10ffff}" : ""}` : `${startAfter ?? ""}`.toWellFormed();
+    for (const { keys, end } of this.#blobs.keysInSteps(prefix, start)) {
+      for (const key of keys) {
+        if (!key.startsWith(prefix) || (lastKey !== undefined && sortKey(key) <= lastKey)) continue;
+        const length = delimiter ? key.indexOf(delimiter, prefix.length) : -1;
+        const name = length < 0 ? key : key.slice(0, length + delimiter.length);
+        const position = sortKey(name);
+        if (lastName === undefined || position > lastName) entries.set(position, { name, isPrefix: length >= 0 });
+      }
+      const last = end && sortKey(end);
+      if (last && entries.size > limit && entries.keys().filter((position) => position <= last).toArray().length > limit) break;
     }
     return [...entries.keys()].sort().map((position) => entries.get(position));
   }
-}
-
-/** R2 sorts by the bytes of UTF-8. In UTF-16, surrogate pairs would come too early. */
-function sortKey(name) {
-  return name.replace(/[\ud800-\udbff]/g, "\uffff$&");
 }

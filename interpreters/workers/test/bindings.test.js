@@ -54,6 +54,41 @@ test("no page of R2's listing has more than the 1 MiB that workerd accepts", asy
   assert.equal((await list({ include: [] })).length, 1);
 });
 
+test("R2 lists keys in the order of their bytes, however they are stored", async () => {
+  let seed = 1;
+  const pick = (all) => all[(seed = (seed * 48271) % 0x7fffffff) % all.length];
+  const segments = ["", ".", "..", "%", "%!", "\n", "a\t", "#", "a", "a.b", "b", "c", "d", "z", "\uff5e", "😀"];
+  const keys = new Set();
+  while (keys.size < 2300) keys.add(Array.from({ length: pick([2, 3, 4]) }, () => pick(segments)).join("/"));
+  const blobs = new Map();
+  const writer = bucket(blobs);
+  for (const key of keys) await writer.put(key, "");
+  const order = (one, other) => Buffer.from(one).compare(Buffer.from(other));
+  const queries = [{}, { delimiter: "/", limit: 3 }, { delimiter: "/a" }, { startAfter: "a/\n" }, { startAfter: "/" }];
+  queries.push(...["a/", "a", "/", "😀/", "a/\n"].flatMap((prefix) => [{ prefix, limit: 90 }, { prefix, delimiter: "/", limit: 7 }]));
+  for (const [query, isSorted] of [...queries.map((query) => [query, true]), [{ prefix: "a" }, false]]) {
+    const { prefix = "", delimiter, startAfter = "" } = query;
+    const cut = (key, end = delimiter ? key.indexOf(delimiter, prefix.length) : -1) => (end < 0 ? key : key.slice(0, end + delimiter.length));
+    const wanted = keys.values().filter((key) => key.startsWith(prefix) && order(key, startAfter) > 0);
+    fakes.install({ blobstore: fakes.blobstore(blobs, isSorted) });
+    const listed = [];
+    for (let page = { truncated: true }; page.truncated; ) {
+      page = await new R2Bucket("default").list({ ...query, cursor: page.cursor });
+      listed.push(...[...page.objects.map(({ key }) => key), ...page.delimitedPrefixes].sort(order));
+    }
+    assert.deepEqual(listed, [...new Set(wanted.map((key) => cut(key)))].sort(order), JSON.stringify(query));
+  }
+});
+
+test("a page of R2's listing reads no more names in a larger bucket", async ({ mock }) => {
+  const blobs = new Map(Array.from({ length: 9000 }, (_, number) => [`a/${number}`, Buffer.from("x")]));
+  const blobstore = fakes.blobstore(blobs);
+  const namesAfter = mock.method(blobstore.listing, "namesAfter");
+  fakes.install({ blobstore });
+  const { objects } = await new R2Bucket("default").list({ limit: 1, startAfter: "a/5" });
+  assert.deepEqual([objects[0].key, namesAfter.mock.callCount()], ["a/50", 3]);
+});
+
 test("R2 reads the blobs of other programs", async () => {
   const r2 = bucket(new Map([["plain", Buffer.from("text")]]));
   assert.equal(await (await r2.get("plain")).text(), "text");

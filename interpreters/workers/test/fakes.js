@@ -20,8 +20,10 @@ export function install(bindings) {
 }
 
 /** One container, whose blobs are the `Buffer`s of the map `blobs`. */
-export function blobstore(blobs) {
+export function blobstore(blobs, isSorted = true) {
   let exists = blobs.size > 0;
+  /** The names at the first sorted listing. */
+  let sorted;
   const find = (name) => {
     if (!blobs.has(name)) throw witError("object not found");
     return blobs.get(name);
@@ -62,6 +64,14 @@ export function blobstore(blobs) {
       getContainer() {
         if (!exists) throw witError("container not found");
         return container;
+      },
+    },
+    listing: {
+      namesAfter(_, after) {
+        if (!isSorted) throw witError("a sorted listing needs blobs in the cluster's data store");
+        sorted ??= [...blobs.keys()].map((name) => Buffer.from(name)).sort(Buffer.compare);
+        const start = Buffer.from(after);
+        return sorted.filter((name) => name.compare(start) > 0).slice(0, 1000).map(String);
       },
     },
     types: {

@@ -1,7 +1,7 @@
 //! Ties a version whose image is named by a tag to one digest.
 //!
 //! The control plane contacts no registry. A version's first pod pulls the tag, and reports the digest. The template then
-//! gets that digest, which replaces the pod: with the tag, even a restart of its container could change the image.
+//! gets that digest for later pods. The first one stays, and its node restarts it with the image that it had.
 
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use naru_model::image_name::ImageName;

@@ -24,6 +24,8 @@ const MAX_ALIASES: usize = 32;
 pub struct Uses<'a> {
     /// Whether it is read from something that is called `env`, or as a global.
     pub is_certain: bool,
+    /// Whether it is a global of a service worker, whose mere read throws if it is missing.
+    pub is_global: bool,
     /// The first method of a store that it calls, such as `prepare`.
     pub store_method: Option<&'a str>,
     /// The first method of any kind that it calls.
@@ -34,7 +36,7 @@ pub struct Uses<'a> {
     pub has_default: bool,
     /// Whether an empty text takes its place.
     pub may_be_empty: bool,
-    /// Whether it throws or responds with 500 if the value is missing.
+    /// Whether it throws or responds with an error if the value is missing.
     pub is_demanded: bool,
     /// The offsets at which the variables that have been followed begin.
     aliases: HashSet<usize>,
@@ -63,15 +65,18 @@ pub fn find(code: &str) -> BTreeMap<&str, Uses<'_>> {
             let uses = all.entry(name.trim()).or_default();
             uses.is_certain = true;
             uses.has_default |= default;
-            bundle.follow(uses, alias.trim(), end);
+            bundle.follow(uses, alias.trim(), false, end);
         }
     }
     for (name, reads) in globals::find(code) {
         let uses = all.entry(name).or_default();
-        let is_guarded = uses.is_tested || reads.iter().any(|read| code[..read.start].ends_with("typeof "));
+        let is_guarded = uses.is_tested
+            || reads.iter().any(|read| code[..read.start].ends_with("typeof "))
+            || ["globalThis", "self"].iter().any(|scope| code.contains(&format!("{scope}.{name}")));
         reads.into_iter().for_each(|read| bundle.trace(uses, read));
         // Any other test of an undefined global throws.
         (uses.is_certain, uses.is_tested, uses.is_demanded) = (true, is_guarded, !is_guarded);
+        uses.is_global = !is_guarded;
         (uses.has_default, uses.may_be_empty) = (uses.has_default && is_guarded, false);
     }
     all
@@ -101,7 +106,7 @@ fn functions(code: &str) -> HashMap<&str, Option<(&str, usize)>> {
 fn members(code: &str) -> impl Iterator<Item = (&str, Range<usize>, bool)> {
     static READ: LazyLock<Regex> = LazyLock::new(|| {
         pattern(
-            r#"\b(?:(?<env>_?env\d*(?:\(\w+\))?)(?:\??\.(\w+)|\["(\w+)"\])|[a-z]\w*\.([A-Z][A-Z0-9_]+)\b)"#,
+            r#"\b(?:(?<env>_?env(?:ironment)?\d*(?:\(\w+\))?)(?:\??\.(\w+)|\["(\w+)"\])|[a-z]\w*\.([A-Z][A-Z0-9_]+)\b)"#,
         )
     });
     static DEFINED: LazyLock<Regex> =
@@ -118,11 +123,11 @@ fn members(code: &str) -> impl Iterator<Item = (&str, Range<usize>, bool)> {
 fn patterns(code: &str) -> impl Iterator<Item = (&str, usize)> {
     static PATTERN: LazyLock<Regex> = LazyLock::new(|| {
         let forms = [
-            r"MEMBERS = (?:\w+\.)*_?env\d*(?:\(\w+\))?[;,]",
+            r"MEMBERS = (?:\w+\.)*_?env(?:ironment)?\d*(?:\(\w+\))?[;,]",
             r"\b(?:fetch|queue|scheduled)(?:: (?:async )?)?\(\w+, MEMBERS(?:, \w+)?\) [{=]",
             r"\benv: MEMBERS",
         ];
-        pattern(&forms.join("|").replace("MEMBERS", r#"\{([\w\s,:=".]+)\}"#))
+        pattern(&forms.join("|").replace("MEMBERS", r#"\{((?:[\w\s,:=".]|\[\]|\{\})+)\}"#))
     });
     PATTERN.captures_iter(code).map(|found| (found.extract::<1>().1[0], found.get_match().end()))
 }
@@ -130,21 +135,22 @@ fn patterns(code: &str) -> impl Iterator<Item = (&str, usize)> {
 impl<'a> Bundle<'a> {
     /// Adds one read, and the uses of the variable, the property or the parameter that gets its value.
     fn trace(&self, uses: &mut Uses<'a>, read: Range<usize>) {
-        static TARGET: LazyLock<Regex> = LazyLock::new(|| pattern(r"(\w+)(?: =|:) $"));
+        static TARGET: LazyLock<Regex> = LazyLock::new(|| pattern(r"(\.)?(\w+)(?: =|(:)) $"));
         let (before, after) = (before(self.code, read.start), after(self.code, read.end));
         uses.add(before, after);
-        if let Some(target) = TARGET.captures(before).filter(|_| after.starts_with([';', ',', '\n', ' '])) {
-            self.follow(uses, &target[1], read.end);
+        let is_whole = after.starts_with([';', ',', '\n', ' ']) || after.starts_with("?.trim()");
+        if let Some(target) = TARGET.captures(before).filter(|_| is_whole) {
+            self.follow(uses, &target[2], target.get(1).or(target.get(3)).is_some(), read.end);
         } else if let Some((parameter, start)) =
             self.parameter(before).filter(|_| after.starts_with([',', ')']))
         {
             uses.has_default |= parameter.contains('=');
-            self.follow(uses, parameter.trim(), start);
+            self.follow(uses, parameter.trim(), false, start);
         }
     }
 
     /// Adds the uses of `alias` after the offset `start`, within the top-level statement that has it, or in the next ones.
-    fn follow(&self, uses: &mut Uses<'a>, alias: &str, start: usize) {
+    fn follow(&self, uses: &mut Uses<'a>, alias: &str, is_property: bool, start: usize) {
         if alias.is_empty() || uses.aliases.len() >= MAX_ALIASES || !uses.aliases.insert(start) {
             return;
         }
@@ -160,7 +166,8 @@ impl<'a> Bundle<'a> {
             let (text, after) = (&self.code[..read.start], &self.code[read.end..]);
             // The property in `this.store = store` gets the value, and is no variable with a default.
             let is_same = after.strip_prefix(" = ").is_some_and(|value| value.starts_with(alias));
-            if !text.ends_with(is_in_word) && !after.starts_with(is_in_word) && !is_same {
+            let is_other = text.ends_with(is_in_word) || (!is_property && text.ends_with('.'));
+            if !is_other && !after.starts_with(is_in_word) && !is_same {
                 self.trace(uses, read);
             }
         }
@@ -211,8 +218,10 @@ impl<'a> Uses<'a> {
         static LITERAL: LazyLock<Regex> =
             LazyLock::new(|| pattern(r#"^ [!=]==? (?:"|void 0|null|true|false|\d)"#));
         static FAILURE: LazyLock<Regex> = LazyLock::new(|| {
-            let response = r#"return [^;]*(?:status: |[ }"`], )50[03]\b"#;
-            pattern(&format!(r"^[^\n]*\)(?: \{{)?\s+(?:console\.[^\n]*\s+)?(?:throw |{response})"))
+            let response = r#"return (?:[^;]*(?:status: |[ }"`], )(?:40[13]|50[03])\b|\w*(?i:error|fail|unauthorized)\w*\()"#;
+            pattern(&format!(
+                r"^[^\n]*\)(?: \{{)?\s+(?:console\.[^\n]*\s+)?(?:throw |(?:errors|missing)\w*\.push\(|{response})"
+            ))
         });
         let follows = |texts: &[&str]| texts.iter().any(|text| before.ends_with(text));
         let precedes = |texts: &[&str]| texts.iter().any(|text| after.starts_with(text));
@@ -220,7 +229,9 @@ impl<'a> Uses<'a> {
         self.method = self.method.or(method);
         self.store_method = self.store_method.or(method.filter(|method| STORE_METHODS.contains(method)));
         self.is_text |= follows(&["`", "+ ", "Number(", "parseInt("]) || precedes(&[" + "]);
-        let (is_negated, is_condition) = (follows(&["!"]), before.trim_start().starts_with("if ("));
+        let is_negated = follows(&["!"])
+            || precedes(&[" === void 0", " == null", " === null", " === \"undefined\"", " !== \"string\""]);
+        let is_condition = before.trim_start().starts_with("if (");
         // A comparison with a visitor's value is no test: a missing password would equal a missing secret.
         self.is_tested |= if follows(&["== ", "!= "]) || precedes(&[" ==", " !="]) {
             LITERAL.is_match(after) || follows(&["typeof "])
@@ -229,8 +240,10 @@ impl<'a> Uses<'a> {
                 follows(&["if (", "Boolean(", "typeof ", "&& ", "|| ", "?? "]) && !precedes(&["."]);
             is_negated || is_operand || precedes(&["?.", " ? ", " && "])
         };
-        let has_fallback = precedes(&[" || ", " ?? "]) || (follows(&["("]) && precedes(&[") || ", ") ?? "]));
-        let is_empty = precedes(&[" || \"\"", " ?? \"\""]);
+        let has_fallback = precedes(&[" || ", " ?? "])
+            || (follows(&["Number(", "parseFloat(", "parseInt("])
+                && precedes(&[") || ", ") ?? ", ", 10) || "]));
+        let is_empty = precedes(&[" || \"\"", " ?? \"\"", " || null", " ?? null"]);
         self.may_be_empty |= is_empty;
         self.has_default |=
             (has_fallback && !is_empty && !is_negated && !is_condition && !follows(&["== ", "!= "]))

@@ -15,7 +15,7 @@ const EXAMPLES: [&str; 4] = [".dev.vars.example", ".env.example", ".env.sample",
 /// The default file of `wrangler types`. Its first interface has the bindings, variables and secrets.
 pub const WRANGLER_TYPES: &str = "worker-configuration.d.ts";
 /// Naru sets these, or a server works without them.
-const UNNEEDED: [&str; 6] = ["DEBUG", "FLASK_ENV", "HOST", "HOSTNAME", "NODE_ENV", "PORT"];
+pub(super) const UNNEEDED: [&str; 6] = ["DEBUG", "FLASK_ENV", "HOST", "HOSTNAME", "NODE_ENV", "PORT"];
 /// A build copies such variables into its code, and sees none of a deployment's.
 const BUILD_PREFIXES: [&str; 4] = ["NEXT_PUBLIC_", "PUBLIC_", "REACT_APP_", "VITE_"];
 /// The words in the paths of code that runs before the application, or beside it.

@@ -8,7 +8,11 @@ use std::{
 
 use regex::Regex;
 
-use super::{bundle_code::without_texts, env_reads, example_variables::may_be_needed};
+use super::{
+    bundle_code::without_texts,
+    env_reads,
+    example_variables::{UNNEEDED, may_be_needed},
+};
 
 /// The last words in the names of bindings.
 const DATABASE_WORDS: [&str; 3] = ["D1", "DATABASE", "DB"];
@@ -27,8 +31,12 @@ enum Kind {
     Database,
     /// A key-value store or a bucket.
     Store,
-    /// Or any other value that the code neither tests nor has a default for.
+    /// Or any other value without which the code fails.
     Secret,
+    /// A secret of a service worker. It must have a value, if only an empty one.
+    Global,
+    /// A value without a default, which the code may be able to do without.
+    Doubtful,
     Queue,
     Service,
     /// Such as a Durable Object's namespace.
@@ -49,19 +57,24 @@ impl UndeclaredName {
                 (Some(Type::Optional), _) if !uses.is_demanded => continue,
                 (Some(Type::Binding(kind)), _) => kind,
                 _ if uses.has_default => continue,
-                (_, Some(method)) if is_constant(name) || matches!(method, "put" | "prepare") => {
-                    Kind::of_method(method)
-                }
+                (_, Some(method)) if uses.is_certain || is_constant(name) => Kind::of_method(method),
                 (None | Some(Type::Optional), _) if !uses.is_text && is_named(&DATABASE_WORDS) => {
                     Kind::Database
                 }
                 (None | Some(Type::Optional), _) if !uses.is_text && is_named(&STORE_WORDS) => Kind::Store,
-                _ if uses.is_tested && !uses.is_demanded => continue,
-                _ if is_named(&SECRET_WORDS) => Kind::Secret,
-                _ if uses.may_be_empty || !is_constant(name) || !may_be_needed(name) => continue,
-                (Some(Type::Text), _) => Kind::Secret,
-                _ if uses.is_certain => uses.method.map_or(Kind::Secret, Kind::of_other_method),
-                _ => continue,
+                (declared, _) => {
+                    let is_optional = uses.is_tested && !uses.is_demanded;
+                    let is_plain = is_constant(name) && may_be_needed(name) && !uses.may_be_empty;
+                    let is_used = uses.is_certain && (uses.is_demanded || uses.method.is_some());
+                    let is_needed =
+                        is_named(&SECRET_WORDS) || (is_plain && (is_used || declared == Some(Type::Text)));
+                    match uses.method.map_or(Kind::Secret, Kind::of_other_method) {
+                        Kind::Secret if uses.is_global => Kind::Global,
+                        kind if is_needed && !is_optional => kind,
+                        _ if uses.is_certain && !is_provided(name) => Kind::Doubtful,
+                        _ => continue,
+                    }
+                }
             };
             found.entry(name).or_insert(kind);
         }
@@ -70,7 +83,15 @@ impl UndeclaredName {
     }
 
     pub fn is_secret(&self) -> bool {
-        self.kind == Kind::Secret
+        matches!(self.kind, Kind::Global | Kind::Secret)
+    }
+
+    pub fn is_global(&self) -> bool {
+        self.kind == Kind::Global
+    }
+
+    pub fn is_doubtful(&self) -> bool {
+        self.kind == Kind::Doubtful
     }
 
     /// For a binding.
@@ -93,7 +114,7 @@ impl UndeclaredName {
                     list("services", r#", "service": "NAME""#)
                 ),
             ),
-            Kind::OtherBinding | Kind::Secret => ("binding", String::new()),
+            Kind::OtherBinding | Kind::Secret | Kind::Global | Kind::Doubtful => ("binding", String::new()),
         };
         format!(
             "the code uses the {noun} {name}, which no wrangler file declares: add it to wrangler.jsonc{example}"
@@ -170,6 +191,11 @@ fn only_called(code: &str) -> BTreeMap<&str, Kind> {
     called
 }
 
+/// Whether Naru sets the variable, or the name is a method of every object.
+fn is_provided(name: &str) -> bool {
+    UNNEEDED.contains(&name) || name == "hasOwnProperty"
+}
+
 fn is_constant(name: &str) -> bool {
     !name.contains(char::is_lowercase)
 }
@@ -184,7 +210,10 @@ mod tests {
     fn check(cases: &[(&str, Option<(&str, Kind)>)]) {
         for (code, expected) in cases {
             let expected = expected.map(|(name, kind)| UndeclaredName { name: name.into(), kind });
-            let found = UndeclaredName::find(code, r#"["MY_DB"]"#, &format!("{TYPES}\n{code}"));
+            let mut found = UndeclaredName::find(code, r#"["MY_DB"]"#, &format!("{TYPES}\n{code}"));
+            found.retain(|found| {
+                !found.is_doubtful() || expected.as_ref().is_some_and(UndeclaredName::is_doubtful)
+            });
             assert_eq!(found, Vec::from_iter(expected), "{code}");
         }
     }
@@ -210,7 +239,7 @@ mod tests {
             ("const { LINKS, NAME } = c.env; LINKS.get(NAME ?? a)", Some(("LINKS", Store))),
             ("const {\n  LINKS: links\n} = env(c);\nif (links) links.get(a)", Some(("LINKS", Store))),
             ("const db = env.NOTES; if (!db) return; db.prepare(sql)", Some(("NOTES", Database))),
-            ("const url = env.URL_A; fetch(url)", Some(("URL_A", Secret))),
+            ("const url = env.URL_A; fetch(url)", Some(("URL_A", Doubtful))),
             ("page = `<script>\nAPI.get(a)</script>`", None),
             ("// env.KV.put(a, b)", None),
             ("async fetch(request, { LINKS }) {\n  LINKS.get(a)", Some(("LINKS", Store))),
@@ -229,8 +258,8 @@ mod tests {
             ("new Dialect({ database: c.env[\"TODO_D1\"] })", Some(("TODO_D1", Database))),
             ("if (!env.LINKS_KV) return fail();\nopen(env.LINKS_KV)", Some(("LINKS_KV", Store))),
             ("if (!c.env.main) fail(); drizzle(c.env.main)", Some(("main", Database))),
-            ("fetch(`https://${env.LOG_BUCKET}/`)", Some(("LOG_BUCKET", Secret))),
-            ("open(Number(env.REDIS_DB))", Some(("REDIS_DB", Secret))),
+            ("fetch(`https://${env.LOG_BUCKET}/`)", Some(("LOG_BUCKET", Doubtful))),
+            ("open(Number(env.REDIS_DB))", Some(("REDIS_DB", Doubtful))),
             ("open(env.POSTS)", Some(("POSTS", Store))),
             ("drizzle(env.MY_DB, env.FILES)", None),
             ("if (!env.FILES) {\n  throw new Error();\n}\nenv.FILES.put(a)", Some(("FILES", Store))),
@@ -266,6 +295,15 @@ mod tests {
             ("send(env.MAIL_KEY, row.KEY_COUNT, env.PORT, env.TITLE || \"\")", None),
             ("given === (env.JWT_SECRET || \"\")", needed),
             ("const key = env.JWT_SECRET ?? \"\";\nif (key) sign(key)", None),
+            (
+                "if (!env.JWT_SECRET || given !== env.JWT_SECRET) return new Response(a, { status: 401 });",
+                needed,
+            ),
+            ("if (!env.JWT_SECRET) return serverError(a);", needed),
+            ("const key = env.JWT_SECRET?.trim();\nif (!key) throw new Error();", needed),
+            ("const token = env.JWT_SECRET;\nif (body.token) a();\ntoken.trim()", needed),
+            ("await verify(env.JWT_SECRET) || a", needed),
+            ("const { JWT_SECRET, ORIGINS = [] } = env;\nsign(JWT_SECRET)", needed),
             ("check(header, env.USERNAME)", Some(("USERNAME", Secret))),
             ("check(header, env.OWNER)", Some(("OWNER", Secret))),
         ]);
@@ -284,7 +322,7 @@ mod tests {
                 "var All = class {\n  kv;\n  constructor(kv) {\n    this.kv = kv;\n  }\n  a() {\n    this.kv.get(a);\n  }\n};\nnew All(env.LINKS)",
                 store,
             ),
-            ("function load(kv) {\n  load(kv);\n}\nload(env.LINKS)", Some(("LINKS", Secret))),
+            ("function load(kv) {\n  load(kv);\n}\nload(env.LINKS)", Some(("LINKS", Doubtful))),
             ("function admit(key) {\n  if (!key) return true;\n}\nadmit(env.JWT_SECRET)", None),
             ("function admit(key = a) {\n}\nadmit(env.JWT_SECRET)", None),
             (
@@ -302,19 +340,25 @@ mod tests {
             ("env.AUTH.fetch(a)", Some(("AUTH", Service))),
             ("env.ROOMS.idFromName(a)", Some(("ROOMS", OtherBinding))),
             ("env.ORIGINS.split(a)", Some(("ORIGINS", Secret))),
-            ("open({ store: env.LINKS })", Some(("LINKS", Secret))),
+            ("open({ store: env.LINKS })", Some(("LINKS", Doubtful))),
             ("env.STATS?.writeDataPoint(a); if (env.JOBS) env.JOBS.send(a)", None),
-            ("env.MODE === \"a\" ? a : env.mode", None),
+            ("env.links.get(a)", Some(("links", Store))),
+            ("environment.UPSTREAM.trim()", Some(("UPSTREAM", Secret))),
+            ("if (env.REGION === void 0) throw new Error();", Some(("REGION", Secret))),
+            ("env.MODE === \"a\" ? a : b", Some(("MODE", Doubtful))),
+            ("json({ version: env.VERSION })", Some(("VERSION", Doubtful))),
+            ("new URL(a, env.PUBLIC_URL)", Some(("PUBLIC_URL", Doubtful))),
+            ("use(parseInt(env.TTL, 10) || 60, env.NODE_ENV, env.name)", Some(("name", Doubtful))),
         ]);
     }
 
     #[test]
     fn a_service_worker_needs_the_constants_that_it_does_not_define() {
         let cases = [
-            ("if (given === PASSWORD) admit()", Some(("PASSWORD", Secret))),
-            ("if (a) {\n  use(a ? TITLE : b);\n}", Some(("TITLE", Secret))),
-            ("const a = TITLE || b;", Some(("TITLE", Secret))),
-            ("if (isAdmin(ADMIN)) {\n}", Some(("ADMIN", Secret))),
+            ("if (given === PASSWORD) admit()", Some(("PASSWORD", Global))),
+            ("if (a) {\n  use(a ? TITLE : b);\n}", Some(("TITLE", Global))),
+            ("const a = TITLE || b;", Some(("TITLE", Global))),
+            ("if (isAdmin(ADMIN)) {\n}", Some(("ADMIN", Global))),
             ("use(typeof TITLE === \"undefined\" ? a : TITLE)", None),
             (
                 "var TITLE = a, MORE, LAST;\nuse(TITLE, MORE, LAST, new URL(a), JSON.parse(a), { KEY: 1 }, a.b)",
@@ -323,6 +367,7 @@ mod tests {
             ("var { TITLE, a: MORE } = all;\nuse(TITLE, MORE)", None),
             ("function show(TITLE, a) {\n  use(TITLE, (MORE) => MORE);\n}", None),
             ("for (const TITLE of all) use(TITLE)", None),
+            ("use(globalThis.TITLE ? TITLE : a)", None),
         ];
         for (code, expected) in cases {
             check(&[(&format!("addEventListener(\"fetch\", a);\n{code}"), expected), (code, None)]);

@@ -103,7 +103,12 @@ impl JavaScript {
         }
         let code = if self.workerd_reason.is_some() { bundle::workerd_code } else { bundle::code };
         // Git may ignore the output of `wrangler types`.
-        let sources = Code::with_types(&Tree::new(&self.dir))? + &read_lossy(&self.dir.join(WRANGLER_TYPES));
+        let mut sources =
+            Code::with_types(&Tree::new(&self.dir))? + &read_lossy(&self.dir.join(WRANGLER_TYPES));
+        // An entry that no build has written is the project's own, however large.
+        let entry =
+            self.entry.as_ref().filter(|_| !self.has_own_command && self.own_build_command().is_none());
+        sources.extend(entry.map(|entry| read_lossy(&self.dir.join(entry))));
         Ok(UndeclaredName::find(&code(&self.dir)?, &serde_json::to_string(&self.config)?, &sources))
     }
 

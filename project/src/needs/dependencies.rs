@@ -9,7 +9,7 @@ use anyhow::{bail, ensure};
 
 use super::{Existing, Inputs, imports};
 use crate::{
-    advice::local_servers::LocalDatabase,
+    advice::{local_servers::LocalDatabase, undeclared_names::UndeclaredName},
     manifest::compose::{Dependency, names_host},
     shell::shell_word,
 };
@@ -52,7 +52,14 @@ pub(super) fn check(
         bail!("{}; {}", database.describe(), waiver(LocalDatabase::WAIVER));
     }
     let is_settled = |name: &str| variables.contains_key(name) || waivers.contains(name);
-    let undeclared = inputs.undeclared_names.iter().filter(|found| !is_settled(&found.name));
+    let is_open = |found: &&UndeclaredName| {
+        if found.is_global() {
+            !variables.contains_key(found.name.as_str())
+        } else {
+            !is_settled(&found.name)
+        }
+    };
+    let undeclared = inputs.undeclared_names.iter().filter(|found| !found.is_doubtful()).filter(is_open);
     let (secrets, stores): (Vec<_>, Vec<_>) = undeclared.partition(|found| found.is_secret());
     if let Some(store) = stores.first() {
         bail!("{}; {}", store.describe(), waiver(&store.name));
@@ -82,6 +89,12 @@ pub(super) fn check(
     let names = Vec::from_iter(names.map(String::as_str).collect::<BTreeSet<_>>());
     if !names.is_empty() {
         let flags: Vec<_> = names.iter().map(|name| format!("--secret {name}=VALUE")).collect();
+        ensure!(
+            !secrets.iter().any(|found| found.is_global()),
+            "the service worker reads {}, and fails without a value: give {}, with an empty VALUE for one that it does not need",
+            names.join(", "),
+            flags.join(" ")
+        );
         let source = listed.first().filter(|_| listed.len() == names.len());
         bail!(
             "{} {}, for which the code seems to have no default: give {}{}; if the application works without one, list \
@@ -94,6 +107,35 @@ pub(super) fn check(
         );
     }
     Ok(())
+}
+
+/// A warning for a new application whose code reads names that nothing sets, although it may work without them.
+pub(super) fn doubts(inputs: &Inputs, existing: Option<&Existing>) -> Option<String> {
+    let existing = existing.filter(|existing| existing.application.is_none())?;
+    let (variables, waivers) = (variables(inputs, existing), imports::waivers(inputs, Some(existing)));
+    let names =
+        inputs.undeclared_names.iter().filter(|found| found.is_doubtful()).map(|found| found.name.as_str());
+    let names: Vec<_> =
+        names.filter(|name| !variables.contains_key(name) && !waivers.contains(*name)).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "the code reads {}, which nothing sets: if it needs one, give --env or --secret, or declare a binding",
+            names.join(", ")
+        )
+    })
+}
+
+/// A warning for a new application whose project gives a variable the address of its author's development server.
+pub(super) fn development_url(inputs: &Inputs, existing: Option<&Existing>) -> Option<String> {
+    let variables = variables(inputs, existing.filter(|existing| existing.application.is_none())?);
+    let is_local =
+        |value: &str| ["http://127.0.0.1:", "http://localhost:"].iter().any(|start| value.starts_with(start));
+    let is_set_by_user =
+        |name: &str| inputs.secrets.contains_key(name) || inputs.flags.contains_key(&format!("env.{name}"));
+    let (name, _) = variables.into_iter().find(|(name, value)| is_local(value) && !is_set_by_user(name))?;
+    Some(format!(
+        "the variable {name} leads to localhost, which is neither the application's URL nor another service"
+    ))
 }
 
 /// The variables with the URL of one of a Worker's routes that is not among its hosts, each with that host. Its links and forms

@@ -33,6 +33,8 @@ pub fn check(merged: &mut Merged, inputs: &Inputs, target: &Target<'_>) -> anyho
     if let Some(problem) = bindings.describe_keys(|_| true) {
         merged.warn(format!("{problem}: each has no effect, and `naru deploy` needs it in `{KEY}`"));
     }
+    let doubts = [super::dependencies::doubts, super::dependencies::development_url];
+    doubts.into_iter().filter_map(|find| find(inputs, target.existing)).for_each(|doubt| merged.warn(doubt));
     if let Some(conflict) = bindings.python_conflict.as_ref().filter(|_| !waivers.contains(PYTHON_WAIVER)) {
         merged.warn(format!("`naru deploy` will stop, since {conflict}"));
     }

@@ -427,6 +427,26 @@ fn manifests_may_begin_with_a_byte_order_mark() {
 }
 
 #[test]
+fn a_file_of_wrangler_1_has_its_entry_in_the_package() {
+    let package = ("package.json", r#"{"main": "lib/a.js", "scripts": {"build": "wrangler build"}}"#);
+    let shop =
+        Fixture::new(&[("wrangler.toml", "type = 'webpack'"), package, ("lib/a.js", "import './b.js'")]);
+    assert_eq!(shop.values(None)["entry"], "lib/a.js");
+}
+
+#[test]
+fn a_worker_lacks_its_tables_unless_some_code_may_create_them() {
+    let code = ("src/index.js", "export default { fetch() { db.prepare('INSERT INTO a VALUES (1)') } }");
+    let shop = Fixture::new(&[("wrangler.toml", "main = 'src/index.js'"), code]);
+    let file = || shop.plan(None).query_without_tables().unwrap();
+    assert_eq!(file(), None);
+    shop.write("wrangler.toml", "main = 'src/index.js'\nd1_databases = [{ binding = 'DB' }]");
+    assert_eq!(file().as_deref(), Some("src/index.js"));
+    shop.write("src/setup.js", "db.exec('CREATE TABLE IF NOT EXISTS a (b)')");
+    assert_eq!(file(), None);
+}
+
+#[test]
 fn a_worker_without_its_wrangler_file_is_refused_unless_it_has_a_kind_or_an_entry() {
     let script = ("package.json", r#"{"scripts": {"deploy": "wrangler deploy"}}"#);
     for (files, expected) in [

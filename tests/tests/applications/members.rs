@@ -129,10 +129,9 @@ fn a_commit_comes_back_with_its_queues_and_schedules() {
     };
     let first = deploy_with("old");
     deploy_with("new");
-    // `web` sends to the newer queue until it has gone back, too.
-    for expected in [["old new", "old"], ["old", "old"]] {
+    for _ in 0..2 {
         project.naru(&["rollback", "--commit", &first]).ok();
-        assert_eq!(handlers(), expected);
+        assert_eq!(handlers(), ["old", "old"]);
     }
     deploy_with("third");
     assert_eq!(handlers(), ["third", "third"]);

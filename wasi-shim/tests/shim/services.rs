@@ -101,7 +101,7 @@ async fn the_client_gets_a_request_id_and_the_log_gets_the_reason() {
         ("service02", "/trap", "wasm trap"),
         ("service02", "/bomb", "out of memory"),
         ("service03", "/trap", "wasm trap"),
-        ("service03", "/error", r#"InternalError(Some("as asked"))"#),
+        ("service03", "/error", r#"the guest failed: "as asked" ("#),
     ] {
         let (container, log) = node.start(node.guest(name).await, |_| {}).await;
         let text = get(&container, &format!("{path}/?secret")).await.1;

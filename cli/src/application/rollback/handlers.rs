@@ -23,39 +23,38 @@ pub async fn sent_to(api: &ApplicationApi) -> anyhow::Result<BTreeSet<String>> {
     Ok(listed.iter().flat_map(targets).collect())
 }
 
-/// Returns the notes for the user. A newer queue stays if it is among `sent_to`, since its senders would fail.
+/// Returns the notes for the user, and the newer queues. Those stay in the spec until [`drop_unused`].
 pub fn restore(
     name: &str,
     spec: &mut ApplicationSpec,
     earlier: &Handlers,
-    sent_to: &BTreeSet<String>,
-) -> Vec<String> {
-    let mut notes = Vec::new();
-    let mut queues = earlier.queues.clone();
-    for queue in &spec.queues {
-        if earlier.queues.iter().any(|other| other.name == queue.name) {
-            continue;
-        }
-        if sent_to.contains(&queue_object_name(name, &queue.name)) {
-            notes.push(format!(
-                "{name} keeps the newer queue {}, because another application sends to it",
-                queue.name
-            ));
-            queues.push(queue.clone());
-        } else {
-            notes.push(format!(
-                "{name} loses the newer queue {}, whose messages wait until it is back",
-                queue.name
-            ));
-        }
-    }
+) -> (Vec<String>, BTreeSet<String>) {
+    let newer =
+        spec.queues.iter().filter(|queue| earlier.queues.iter().all(|other| other.name != queue.name));
+    let names = newer.clone().map(|queue| queue.name.clone()).collect();
+    let queues = earlier.queues.iter().chain(newer).cloned().collect();
     let restored = earlier.queues.iter().filter(|queue| !spec.queues.contains(queue));
-    notes.extend(restored.map(|queue| format!("{name} gets its earlier queue {} back", queue.name)));
+    let mut notes: Vec<_> =
+        restored.map(|queue| format!("{name} gets its earlier queue {} back", queue.name)).collect();
     if spec.schedules != earlier.schedules {
         notes.push(format!("{name} gets its earlier schedules back"));
     }
     (spec.queues, spec.schedules) = (queues, earlier.schedules.clone());
-    notes
+    (notes, names)
+}
+
+/// Removes each of the `newer` queues that is not among `sent_to`, from that set and from the spec. Returns the notes.
+pub fn drop_unused(
+    name: &str,
+    spec: &mut ApplicationSpec,
+    newer: &mut BTreeSet<String>,
+    sent_to: &BTreeSet<String>,
+) -> Vec<String> {
+    let unused: Vec<_> =
+        newer.extract_if(.., |queue| !sent_to.contains(&queue_object_name(name, queue))).collect();
+    spec.queues.retain(|queue| !unused.contains(&queue.name));
+    let note = |queue| format!("{name} loses the newer queue {queue}, whose messages wait until it is back");
+    unused.iter().map(note).collect()
 }
 
 /// Fails if a version would send to a queue that neither exists, nor comes back with one of the `rollbacks`.
@@ -66,6 +65,7 @@ pub async fn check_targets(rollbacks: &[Rollback]) -> anyhow::Result<()> {
     let queues = first.api.namespaced::<Queue>();
     let mut known = retry(|| owners::deployed(&queues)).await.context("cannot list the Queues")?;
     for Rollback { api, wanted, .. } in rollbacks {
+        // A newer queue counts, since it stays if a version sends to it.
         let name = |queue: &str| queue_object_name(&api.application.name, queue);
         known.retain(|queue| !queue.starts_with(&name("")));
         known.extend(wanted.spec.queues.iter().map(|queue| name(&queue.name)));
@@ -96,12 +96,14 @@ mod tests {
         let queues = json!([same, { "name": "new" }, used, { "name": "moved", "path": "/new" }]);
         let spec = json!({ "queues": queues, "schedules": schedule("billing") });
         let (earlier, mut spec) = (from_value(earlier).unwrap(), from_value(spec).unwrap());
-        let notes = restore("shop", &mut spec, &earlier, &["shop.used".into(), "other.new".into()].into());
+        let (notes, mut newer) = restore("shop", &mut spec, &earlier);
+        let dropped =
+            drop_unused("shop", &mut spec, &mut newer, &["shop.used".into(), "other.new".into()].into());
         assert_eq!(json!(spec.queues), json!([same, old, moved, used]));
         assert_eq!(json!(spec.schedules), schedule("bill"));
-        assert_eq!(notes.len(), 5);
+        assert_eq!((notes.len(), dropped.len()), (3, 1));
 
-        assert_eq!(restore("shop", &mut spec, &earlier, &BTreeSet::new()).len(), 1);
+        assert_eq!(drop_unused("shop", &mut spec, &mut newer, &BTreeSet::new()).len(), 1);
         assert_eq!(json!(spec.queues), json!([same, old, moved]));
     }
 }

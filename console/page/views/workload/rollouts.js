@@ -15,7 +15,8 @@ const RESOURCES = { Deployment: 'replicasets', StatefulSet: 'controllerrevisions
 
 export function Rollouts({ workload }) {
   const resource = RESOURCES[workload.controller?.kind];
-  const none = html`<${Empty} icon="lines" title="No rollouts">Only applications, Deployments, StatefulSets and DaemonSets have revisions.<//>`;
+  const reason = workload.state === 'gone' ? 'It does not exist any more.' : 'Only applications, Deployments, StatefulSets and DaemonSets have revisions.';
+  const none = html`<${Empty} icon="lines" title="No rollouts">${reason}<//>`;
   return html`<div class="card">${resource ? html`<${Revisions} workload=${workload} resource=${resource} />` : none}</div>`;
 }
 

@@ -157,7 +157,7 @@ impl Decisions<'_> {
 
         // A guest may send a message as soon as it runs.
         self.prerequisites =
-            workload::claim_write(inputs).into_iter().chain(queues::writes(inputs)).collect();
+            workload::claim_write(inputs).into_iter().chain(queues::writes(inputs, &self.status)).collect();
         self.writes.extend(queues::deletions(inputs, &self.status));
         if targets[0].is_none() {
             self.writes.extend(workload::writes_without_version(inputs));
@@ -208,7 +208,7 @@ impl Decisions<'_> {
         }
         self.release();
         self.update_history();
-        self.writes.extend(queues::writes(inputs));
+        self.writes.extend(queues::writes(inputs, &self.status));
         self.writes.extend(queues::deletions(inputs, &self.status));
         self.writes.extend(stop::writes(inputs));
         let state = if self.writes.is_empty() {
@@ -348,6 +348,11 @@ impl Decisions<'_> {
                     None => self.autoscale(target),
                 }
                 let rollout = workload::rollout_of(inputs, target.track, &template);
+                if let Some((rollout, digest)) = rollout.as_ref().zip(record.image_digest.as_deref()) {
+                    self.writes.extend(
+                        rollout.pods_with_other_image(digest).iter().map(|pod| Write::delete(&**pod)),
+                    );
+                }
                 readiness::of_track(inputs, target, rollout.as_ref(), &mut self.plan)
             }
             Err(error) => {

@@ -9,7 +9,7 @@ use k8s_openapi::{
     },
     jiff::Timestamp,
 };
-use naru_application::{failure_log, image, is_failure, secrets};
+use naru_application::{failure_log, image, is_failure, names::CONTAINER, secrets};
 use naru_model::{
     Object as _,
     condition::{self, IsCondition},
@@ -86,11 +86,23 @@ impl<'a> Rollout<'a> {
         self.pods.iter().any(|pod| pod.brief.is_ready)
     }
 
-    /// The image's digest in the oldest ready pod. A pod that is not ready may still be initializing its data, and must not
-    /// be replaced yet.
+    /// The image's digest in the oldest ready pod. An image that never starts must not be kept.
     pub fn pulled_digest(&self) -> Option<String> {
         let pod = self.pods.iter().filter(|pod| pod.brief.is_ready).min_by_key(|pod| created(pod))?.pod()?;
         image::pulled_digest(&pod)
+    }
+
+    /// The pods that have pulled their tag after it was moved away from `digest`.
+    pub fn pods_with_other_image(&self, digest: &str) -> Vec<Arc<Pod>> {
+        let has_tag = |pod: &Pod| {
+            let mut containers = pod.spec.iter().flat_map(|pod| &pod.containers);
+            containers.any(|one| {
+                one.name == CONTAINER && !one.image.as_ref().is_some_and(|image| image.contains('@'))
+            })
+        };
+        let pods = self.pods.iter().filter_map(Member::pod);
+        pods.filter(|pod| has_tag(pod) && image::pulled_digest(pod).is_some_and(|own| own != digest))
+            .collect()
     }
 
     /// Whether all pods of the current template have been ready at some time.

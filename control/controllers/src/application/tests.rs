@@ -73,6 +73,11 @@ fn image_of(pod: &Pod) -> String {
     pod.spec.as_ref().unwrap().containers[0].image.clone().unwrap()
 }
 
+fn pulled_image_of(pod: &Pod) -> String {
+    let digest = naru_application::image::pulled_digest(pod).filter(|_| !image_of(pod).contains('@'));
+    digest.map_or_else(|| image_of(pod), |digest| format!("{}@{digest}", image_of(pod)))
+}
+
 impl Fixture {
     fn new() -> Self {
         let cluster = SimulatedCluster::default();
@@ -265,8 +270,13 @@ impl Fixture {
 
     /// The images of the ready pods, sorted.
     fn serving(&self) -> Vec<String> {
-        let mut images: Vec<_> =
-            self.cluster.list::<Pod>().iter().filter(|pod| is_ready(pod)).map(|pod| image_of(pod)).collect();
+        let mut images: Vec<_> = self
+            .cluster
+            .list::<Pod>()
+            .iter()
+            .filter(|pod| is_ready(pod))
+            .map(|pod| pulled_image_of(pod))
+            .collect();
         images.sort();
         images
     }

@@ -7,6 +7,7 @@
 //! **Invariant:** a rollout never raises the desired replicas of all sets above `replicas + maxSurge`, and
 //! never reduces the available pods below `replicas - maxUnavailable`.
 
+mod pinning;
 mod reconcile;
 mod revision;
 mod rollout;

@@ -10,6 +10,7 @@ use naru_model::{Object, owner, selector};
 use naru_store::Key;
 
 use super::{
+    pinning,
     sets::{Sets, WorkingSet},
     status::Progress,
 };
@@ -87,13 +88,14 @@ impl Reconciler for Deployments {
             return complain_about_selector(deployment);
         }
         let mut plan = Plan::nothing();
-        let sets = claim(deployment, spec, view.cache, &mut plan);
+        let mut sets = Sets::sort(claim(deployment, spec, view.cache, &mut plan), spec);
+        pinning::keep_set(&mut sets, deployment);
         let mut reconciliation = Reconciliation {
             deployment,
             spec,
             view,
             replicas: spec.replicas.unwrap_or(1),
-            sets: Sets::sort(sets, spec),
+            sets,
             progress: Progress::start(deployment),
             revision: None,
             outdated: Vec::new(),

@@ -15,7 +15,7 @@ use std::{
     io,
     net::SocketAddr,
     sync::{
-        Arc, LazyLock,
+        Arc, LazyLock, Weak,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
     time::{Duration, SystemTime},
@@ -50,7 +50,7 @@ use super::{
     outgoing::Outgoing,
     recording,
     standby::{SLOW_LOAD, Standby},
-    worker::{PreparedContainer, RemoteContainer, TrustGroup, Workers},
+    worker::{Place, PreparedContainer, RemoteContainer, TrustGroup, Workers},
 };
 use crate::{
     backend::{ExecRequest, Session},
@@ -63,6 +63,8 @@ static WAITING: LazyLock<Pool> = LazyLock::new(|| Pool::new("connections to idle
 const UNLOAD_DELAY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
 /// The idle timeout while the node is short of memory.
 const SHORTEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// The longest time for which a new container keeps its [`Place`], and the time between its attempts to give it up.
+const PLACE_TIME: (Duration, Duration) = (Duration::from_secs(10), Duration::from_millis(100));
 /// How long an idle container that stops still takes connections, since other nodes learn of that late. It is a tenth of
 /// the grace period if that is less.
 const DRAIN: Duration = Duration::from_secs(1);
@@ -167,13 +169,33 @@ impl OnDemandContainer {
             memory_is_short: Notify::new(),
             stopping: SetOnce::new(),
         });
+        let Placement { workers, group, idle_timeout, .. } = &this.placement;
+        let needs_place = idle_timeout.is_ok() && *group != TrustGroup::Shared;
+        let place = if needs_place { Some(workers.newcomers.admit(group).await) } else { None };
         let container = this.load().await?;
+        if let Some(place) = place {
+            tokio::spawn(Self::give_way(Arc::downgrade(&this), place));
+        }
         prepare_for_waking(&mut this.spec.lock().settings.sqlite);
         if this.placement.idle_timeout.is_err() {
             this.close_listeners();
         }
         let task = AbortOnDropHandle::new(tokio::spawn(this.clone().run(container, modules, demands)));
         Ok((this, task))
+    }
+
+    /// Unloads a new container as soon as it can, if another group waits for its place.
+    async fn give_way(this: Weak<Self>, mut place: Place) {
+        let unload = async {
+            loop {
+                place.wanted().await;
+                let Some(this) = this.upgrade().filter(|this| this.resident().is_some()) else { return };
+                this.unload_early();
+                drop(this);
+                sleep(PLACE_TIME.1).await;
+            }
+        };
+        let _ = tokio::time::timeout(PLACE_TIME.0, unload).await;
     }
 
     /// Unloads and loads the container until it exits. No other task changes its phase. An idle container keeps its

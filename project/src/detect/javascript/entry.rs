@@ -8,7 +8,8 @@ use serde_json::Value;
 
 use crate::{
     advice::server_code::{LISTENERS, SCRIPT_EXTENSIONS},
-    tree::{has_extension, read_text},
+    manifest::wrangler::Wrangler,
+    tree::{has_extension, read_keys, read_text},
 };
 
 const STEMS: [&str; 7] = ["src/index", "src/worker", "index", "worker", "src/app", "src/server", "_worker"];
@@ -39,6 +40,13 @@ pub fn in_scripts(package: &Value) -> Option<PathBuf> {
             paths.find(|path| has_extension(path, &SCRIPT_EXTENSIONS))
         })
     })
+}
+
+/// A file of Wrangler 1 has a `type`, and leaves the entry to the package's `main`.
+pub fn of_wrangler_1(wrangler: &Wrangler, package: &Value) -> Option<PathBuf> {
+    let keys = read_keys(&wrangler.path).ok()?;
+    let is_script = matches!(keys.get("type")?.as_str()?, "javascript" | "webpack");
+    package["main"].as_str().filter(|_| is_script).map(PathBuf::from)
 }
 
 /// The entry, relative to `dir`. Beside an `index.html`, scripts are taken to be for browsers, unless the project `has_settings`.

@@ -253,7 +253,7 @@ impl RequestError<'_> {
                 RequestFailure::new("guest_error", message, "")
             }
             Self::ErrorCode(code) => {
-                RequestFailure::new("guest_error", &format!("the guest failed: {code:?}"), "")
+                RequestFailure::new("guest_error", &format!("the guest failed: {}", describe(code)), "")
             }
             Self::Terminated(error) if error.is::<TimedOut>() || error.is::<OutOfTime>() => {
                 RequestFailure { cause: "timeout", ..failure_of(error) }
@@ -268,4 +268,12 @@ impl RequestError<'_> {
             Self::Killed => RequestFailure::new("killed", "the container was stopped", ""),
         })
     }
+}
+
+/// WASI 0.2 and 0.3 have types of their own for the code that carries a guest's own message. That stays escaped.
+fn describe(code: &dyn Debug) -> String {
+    let text = format!("{code:?}");
+    let message =
+        text.strip_prefix("ErrorCode::InternalError(Some(").and_then(|rest| rest.strip_suffix("))"));
+    message.unwrap_or(&text).to_owned()
 }

@@ -1,10 +1,14 @@
 //! Versions whose image is named by a tag.
 
-use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::{
+    apps::v1::{Deployment, ReplicaSet},
+    core::v1::Pod,
+};
 use naru_application::Application;
+use naru_model::Object as _;
 use serde_json::{Value, json};
 
-use super::Fixture;
+use super::{Fixture, image_of};
 
 fn spec(attempt: &str) -> Value {
     json!({ "image": "web:latest", "restartedAt": attempt })
@@ -36,6 +40,35 @@ fn a_version_keeps_its_first_image_for_new_pods_and_for_a_rollback() {
     assert_eq!(fixture.serving(), first);
     assert_eq!(fixture.ready(), "Available: version 3 serves");
     fixture.assert_at_rest();
+}
+
+#[test]
+fn the_first_pod_stays_and_later_ones_have_its_image() {
+    let mut fixture = Fixture::new();
+    let first = push(&mut fixture, "1");
+    fixture.deploy(spec("a"));
+    let pods = fixture.cluster.list::<Pod>();
+    assert_eq!(Vec::from_iter(pods.iter().map(|pod| image_of(pod))), ["web:latest"]);
+    assert_eq!(fixture.cluster.list::<ReplicaSet>().len(), 1);
+
+    push(&mut fixture, "2");
+    fixture.deploy(json!({ "image": "web:latest", "restartedAt": "a", "replicas": 2 }));
+    assert_eq!(fixture.serving(), [first.as_str(); 2]);
+    assert!(fixture.pod_names().iter().any(|name| name == pods[0].name()));
+    fixture.assert_at_rest();
+}
+
+#[test]
+fn a_pod_that_has_pulled_a_later_push_is_replaced() {
+    let mut fixture = Fixture::new();
+    let first = [push(&mut fixture, "1")];
+    fixture.deploy(spec("a"));
+    let later = push(&mut fixture, "2");
+    fixture.cluster.report::<Pod>("default", &fixture.pod_names()[0], |pod| {
+        pod.status.as_mut().unwrap().container_statuses.as_mut().unwrap()[0].image_id = later;
+    });
+    fixture.run();
+    assert_eq!(fixture.serving(), first);
 }
 
 #[test]

@@ -41,6 +41,16 @@ fn queues_exist_before_the_pods_and_follow_the_spec_but_stay_suspended() {
 }
 
 #[test]
+fn a_version_keeps_its_schedules_until_another_serves() {
+    let spec = |image, name| json!({ "image": image, "schedules": [{ "name": name, "cron": "0 3 * * *" }] });
+    let mut fixture = Fixture::with(spec("v1", "old"));
+    fixture.deploy(spec("crashes", "new"));
+    assert_eq!(names(&fixture), ["web.schedule.old"]);
+    fixture.deploy(spec("v2", "new"));
+    assert_eq!(names(&fixture), ["web.schedule.new"]);
+}
+
+#[test]
 fn the_queue_of_another_is_refused_until_it_is_gone() {
     let mut fixture = Fixture::new();
     fixture.cluster.add(Queue { metadata: named("web.mail"), ..Queue::default() });

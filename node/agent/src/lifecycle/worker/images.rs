@@ -6,6 +6,8 @@
 
 use k8s_cri::v1 as cri;
 use k8s_openapi::api::core::v1::Container;
+use naru_application::{image, names::CONTAINER};
+use naru_model::telemetry::APPLICATION_VERSION;
 
 use super::Worker;
 use crate::{images::Missing, pod::Role, volumes::VolumeImages};
@@ -23,6 +25,8 @@ impl Worker {
     pub(super) async fn learn_image_kinds(&mut self) {
         let (context, pod) = (&self.context, &self.pod);
         for (container, role) in pod.all_containers() {
+            let earlier = self.with_earlier_image(container);
+            let container = earlier.as_ref().unwrap_or(container);
             let image = container.image.as_deref().unwrap_or_default();
             if context.puller.is_wasm(image) {
                 continue;
@@ -76,7 +80,27 @@ impl Worker {
         Ok(images)
     }
 
+    /// The container with the digest of its last run, if it has an application's image by a tag. A version keeps its image,
+    /// although its first pods have no digest: see [`naru_application::image`].
+    fn with_earlier_image(&self, container: &Container) -> Option<Container> {
+        self.pod.pod().metadata.annotations.as_ref()?.get(APPLICATION_VERSION)?;
+        let (main, _) = self.pod.container(CONTAINER)?;
+        let tagged =
+            container.image.as_ref().filter(|image| !image.contains('@') && main.image == container.image)?;
+        // The runtime forgets its containers when the host reboots.
+        let observed =
+            self.observed.latest(CONTAINER).and_then(|record| Some(record.image_id.rsplit_once('@')?.1));
+        let digest = observed.map(String::from).or_else(|| image::pulled_digest(self.pod.pod()))?;
+        Some(Container {
+            image: Some(format!("{tagged}@{digest}")),
+            image_pull_policy: container.image_pull_policy.clone().filter(|policy| policy != "Always"),
+            ..container.clone()
+        })
+    }
+
     async fn image_for(&mut self, container: &Container, role: Role) -> Result<String, Missing> {
+        let earlier = self.with_earlier_image(container);
+        let container = earlier.as_ref().unwrap_or(container);
         let early = self.early_pulls.extract_if(.., |pull| pull.container == container.name).next();
         match early.filter(|pull| container.image.as_ref() == Some(&pull.image)) {
             Some(pull) => pull.outcome,

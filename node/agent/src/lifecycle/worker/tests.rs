@@ -162,6 +162,26 @@ async fn images_are_pulled_before_the_sandbox_until_one_is_not_webassembly() {
 }
 
 #[tokio::test]
+async fn an_application_runs_again_with_the_digest_that_its_tag_had() {
+    let pinned = format!("example.com/web:1@sha256:{}", "1".repeat(64));
+    for (annotation, expected) in
+        [("deploy.naru.dev/version", pinned.as_str()), ("other", "example.com/web:1")]
+    {
+        let main = json!({ "name": "main", "image": "example.com/web:1", "imagePullPolicy": "Always" });
+        let mut fixture = fixture(json!({ "containers": [main] }));
+        fixture.pod["metadata"]["annotations"] = json!({ annotation: "1" });
+        let status =
+            json!({ "name": "main", "image": "", "imageID": pinned, "ready": false, "restartCount": 0 });
+        fixture.pod["status"] = json!({ "containerStatuses": [status] });
+        let fixture = fixture.start();
+        fixture.until_status("/phase", "Running").await;
+        let mut calls = fixture.runtime.calls();
+        calls.retain(|call| call.starts_with("pull"));
+        assert_eq!(calls, [format!("pull {expected}")]);
+    }
+}
+
+#[tokio::test]
 async fn a_pull_that_fails_before_the_sandbox_is_reported_for_its_container() {
     let fixture = fixture(json!({ "containers": [{ "name": "web", "image": "example.com/web" }] }));
     fixture.runtime.fail_pull("example.com/web", "connection refused");

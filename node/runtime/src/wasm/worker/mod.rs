@@ -15,6 +15,7 @@ mod container; // The runtime's side of a container.
 mod hosted; // What a connection needs of its containers.
 mod link; // The runtime's side of a worker's connection.
 mod mounts; // Directories that a worker cannot leave.
+mod newcomers; // The memory of workers whose services have just started.
 mod seccomp; // Whether the host can confine workers.
 mod supervisor; // Starts a worker, gives it sockets, and reaps it.
 
@@ -30,10 +31,13 @@ use std::{
 
 pub use container::{PreparedComponent, PreparedContainer, RemoteContainer};
 use link::{Link, Worker};
+use naru_host_memory::HostMemory;
 use naru_linux_containers::Cgroups;
 use naru_model::pod::{ISOLATED_HANDLER, NAMESPACE_UID, PROCESS_ISOLATION};
 use naru_wasi_shim::{Descriptors, Engine, EngineSettings, Origin};
 use naru_worker_protocol::WorkerSettings;
+use newcomers::Newcomers;
+pub use newcomers::Place;
 use parking_lot::Mutex;
 pub use seccomp::seccomp_error;
 use supervisor::Launch;
@@ -108,6 +112,7 @@ pub struct Workers {
     numbers: Arc<Mutex<BTreeMap<u32, Arc<Link>>>>,
     /// Notified for each worker that is lost.
     losses: Arc<Notify>,
+    pub newcomers: Newcomers,
 }
 
 impl Workers {
@@ -125,6 +130,7 @@ impl Workers {
             shared: Mutex::default(),
             numbers: Arc::default(),
             losses: Arc::default(),
+            newcomers: Newcomers::for_memory(HostMemory::now().map_or(u64::MAX, |memory| memory.capacity)),
         };
         if let Err(reason) = workers.check(&TrustGroup::Shared) {
             tracing::warn!(reason, "WebAssembly containers cannot run");

@@ -49,9 +49,13 @@ impl UndeclaredName {
     pub fn find(bundle: &str, declarations: &str, sources: &str) -> Vec<Self> {
         let code = without_texts(bundle);
         let (mut found, types) = (only_called(&code), types(sources));
-        let own: HashSet<_> =
-            sources.split(|letter: char| !letter.is_alphanumeric() && letter != '_').collect();
-        for (name, uses) in env_reads::find(&code).into_iter().filter(|(name, _)| own.contains(name)) {
+        let is_separator = |letter: char| !letter.is_alphanumeric() && letter != '_';
+        let own: HashSet<_> = sources.split(is_separator).collect();
+        // Packages have objects of their own that are called `env`, with ordinary words as members.
+        let members: HashSet<_> =
+            sources.split("env.").skip(1).filter_map(|rest| rest.split(is_separator).next()).collect();
+        for (name, mut uses) in env_reads::find(&code).into_iter().filter(|(name, _)| own.contains(name)) {
+            uses.is_certain &= is_constant(name) || members.contains(name);
             let is_named = |words: &[&str]| name.rsplit('_').next().is_some_and(|last| words.contains(&last));
             let kind = match (types.get(name).copied(), uses.store_method) {
                 (Some(Type::Optional), _) if !uses.is_demanded => continue,
@@ -266,6 +270,7 @@ mod tests {
             ("use(env.S3_BUCKET && a, env.DB_NAME ?? a, env.REDIS_DB || 0)", None),
         ]);
         assert_eq!(UndeclaredName::find("drizzle(env.DB)", "", "use(env.OTHER)"), []);
+        assert_eq!(UndeclaredName::find("env.cache.get(a)", "", "let cache"), []);
     }
 
     #[test]
@@ -367,10 +372,14 @@ mod tests {
             ("var { TITLE, a: MORE } = all;\nuse(TITLE, MORE)", None),
             ("function show(TITLE, a) {\n  use(TITLE, (MORE) => MORE);\n}", None),
             ("for (const TITLE of all) use(TITLE)", None),
+            ("var {\n  TITLE,\n  a = 1\n} = all;\nvar b = class {\n  MORE;\n};", None),
             ("use(globalThis.TITLE ? TITLE : a)", None),
         ];
         for (code, expected) in cases {
-            check(&[(&format!("addEventListener(\"fetch\", a);\n{code}"), expected), (code, None)]);
+            check(&[
+                (&format!("addEventListener(\"fetch\", a);\n{code}"), expected),
+                (&format!("  addEventListener(\"fetch\", a);\n{code}"), None),
+            ]);
         }
     }
 }

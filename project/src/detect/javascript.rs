@@ -255,13 +255,14 @@ impl JavaScript {
                     let place = Place::of_text(tree, &path, &entry::SIGNS);
                     Some(Origin::Guess(place).decides(path))
                 };
-                let named = wrangler.as_ref().and_then(|wrangler| {
-                    let main = || {
-                        Some(Origin::key(PACKAGE, "main").decides(entry::of_wrangler_1(wrangler, &package)?))
-                    };
-                    in_scripts(&package).or_else(guess).or_else(main)
-                });
-                let Some(entry) = (if wrangler.is_some() { named } else { guess() }) else {
+                let main = || {
+                    Some(
+                        Origin::key(PACKAGE, "main")
+                            .decides(entry::of_wrangler_1(wrangler.as_ref()?, &package)?),
+                    )
+                };
+                let scripted = in_scripts(&package).filter(|_| wrangler.is_some());
+                let Some(entry) = scripted.or_else(guess).or_else(main) else {
                     return Ok(None);
                 };
                 Some(entry)

@@ -431,7 +431,7 @@ fn a_file_of_wrangler_1_has_its_entry_in_the_package() {
     let package = ("package.json", r#"{"main": "lib/a.js", "scripts": {"build": "wrangler build"}}"#);
     let shop =
         Fixture::new(&[("wrangler.toml", "type = 'webpack'"), package, ("lib/a.js", "import './b.js'")]);
-    assert_eq!(shop.values(None)["entry"], "lib/a.js");
+    assert_eq!(shop.values(None)[0]["entry"], "lib/a.js");
 }
 
 #[test]

@@ -15,12 +15,13 @@ const BUILT_IN: [&str; 2] = ["JSON", "URL"];
 
 /// The reads of each constant that a service worker never defines.
 pub fn find(code: &str) -> BTreeMap<&str, Vec<Range<usize>>> {
+    // Only at the top level: routers have such a call, too, which a module never reaches.
     static LISTENER: LazyLock<Regex> =
-        LazyLock::new(|| pattern(r#"(?m)^\s*(?:self\.)?addEventListener\("(?:fetch|scheduled)""#));
+        LazyLock::new(|| pattern(r#"(?m)^(?:self\.)?addEventListener\("(?:fetch|scheduled)""#));
     static NAME: LazyLock<Regex> = LazyLock::new(|| pattern(r"\b[A-Z][A-Z0-9_]{2,}\b"));
     // What follows a variable, a parameter, a member of a pattern, or the name of a function or a class.
     static DEFINITION: LazyLock<Regex> = LazyLock::new(|| {
-        pattern(r"^(?: = | of | in | extends |\(| \{\n|[\w\s,:]*(?:[}\]] (?:=|of) |[}\]]?\) =>))")
+        pattern(r"^(?: = | of | in | extends |\(| \{\n|[^;(){}]*[}\]] (?:=|of) |[\w\s,:]*[}\]]?\) =>)")
     });
     let (mut reads, mut defined) = (BTreeMap::<_, Vec<_>>::new(), HashSet::from(BUILT_IN));
     for found in NAME.find_iter(if LISTENER.is_match(code) { code } else { "" }) {
@@ -39,7 +40,11 @@ pub fn find(code: &str) -> BTreeMap<&str, Vec<Range<usize>>> {
         });
         if text.ends_with(['.', '$', '#', '"', '\'']) || after.starts_with('$') || is_key {
             continue;
-        } else if is_declared || is_parameter || DEFINITION.is_match(after) {
+        } else if is_declared
+            || is_parameter
+            || (line.is_empty() && after.starts_with(';'))
+            || DEFINITION.is_match(after)
+        {
             defined.insert(found.as_str());
         } else {
             reads.entry(found.as_str()).or_default().push(found.range());

@@ -14,8 +14,8 @@ use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore, watch};
 
 use super::{MAX_WORKERS, TrustGroup};
 
-/// The bytes of a node's memory for each place: four times what a worker with a small service needs.
-const BYTES_PER_PLACE: u64 = 32 << 20;
+/// The bytes of a node's memory for each place: eight times what a worker with a small service needs.
+const BYTES_PER_PLACE: u64 = 64 << 20;
 
 pub struct Newcomers {
     free: Arc<Semaphore>,

@@ -36,7 +36,7 @@ if [[ ${2:-} = --guests || ${2:-} = --story-guests ]]; then
   build guest-wasmcloud $guests/wasmcloud --http $guests/script ../wasi-shim/storage/wit
   build guest-messenger $guests/messenger --http $guests/script $guests/wasmcloud
   workspace=$guests/spin
-  build guest-cart $workspace/cart
+  build guest-cart $workspace/cart --component
   build guest-spin5-redis $workspace/spin5-redis
   build guest-spin7 $workspace/spin7 --http $guests/script
   build guest-spin7-redis $workspace/spin7-redis --component

@@ -73,7 +73,9 @@ pub fn find(code: &str) -> BTreeMap<&str, Uses<'_>> {
         let is_guarded = uses.is_tested
             || reads.iter().any(|read| code[..read.start].ends_with("typeof "))
             || ["globalThis", "self"].iter().any(|scope| code.contains(&format!("{scope}.{name}")));
-        reads.into_iter().for_each(|read| bundle.trace(uses, read));
+        for read in reads {
+            bundle.trace(uses, read);
+        }
         // Any other test of an undefined global throws.
         (uses.is_certain, uses.is_tested, uses.is_demanded) = (true, is_guarded, !is_guarded);
         uses.is_global = !is_guarded;

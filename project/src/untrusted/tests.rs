@@ -2,7 +2,6 @@ use std::{
     alloc::{GlobalAlloc, Layout, System},
     fs,
     os::unix::fs::symlink,
-    sync::RwLock,
 };
 
 use tempfile::TempDir;
@@ -166,7 +165,8 @@ async fn a_confined_thread_has_no_other_file_no_program_and_no_socket() {
 }
 
 /// Stands for the lock that the C library holds in `free`.
-static HEAP: RwLock<()> = RwLock::new(());
+#[allow(clippy::disallowed_types, reason = "parking_lot allocates while it waits")]
+static HEAP: std::sync::RwLock<()> = std::sync::RwLock::new(());
 
 struct LockedHeap;
 

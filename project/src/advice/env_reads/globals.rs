@@ -40,7 +40,8 @@ pub fn find(code: &str) -> BTreeMap<&str, Vec<Range<usize>>> {
         });
         if text.ends_with(['.', '$', '#', '"', '\'']) || after.starts_with('$') || is_key {
             continue;
-        } else if is_declared
+        }
+        if is_declared
             || is_parameter
             || (line.is_empty() && after.starts_with(';'))
             || DEFINITION.is_match(after)

@@ -16,6 +16,8 @@ const DIGEST_BYTES = 32;
 const PIECE_BYTES = 4 * (255 << 10);
 /** The names on a full page of the host's listing. */
 const PAGE_NAMES = 1000;
+/** The start of a listing must not be empty, have NUL, or be longer than 1,024 bytes. */
+const MAX_START_CHARACTERS = 256;
 /** A segment that the host refuses, or the escaped form of one. */
 const SPECIAL_SEGMENT = /^%*\.{0,2}$/;
 /** Begins a segment that is percent-encoded, because the host refuses control characters. */
@@ -135,7 +137,7 @@ export class Blobs {
       const marks = ["", ...boundary.matchAll(/\//g).map(({ index }) => boundary.slice(0, index + 1))].map((folder) => `${folder}%`);
       return marks.filter((mark) => !probed.has(mark) && probed.add(mark)).flatMap((mark) => [...this.namesWithPrefix(mark, "")]);
     };
-    let start = sortKey(after) > sortKey(prefix) ? after : justBefore(prefix);
+    let start = sortKey(after) > sortKey(prefix) ? validStart(after) : justBefore(prefix);
     let names;
     try {
       names = page(start);
@@ -143,7 +145,7 @@ export class Blobs {
       if (!error.message.includes("a sorted listing needs")) throw error;
       return yield { keys: [...this.keys()] };
     }
-    for (let escaped = start ? [...escapedAbove(start), ...escapedAbove(prefix)] : []; ; escaped = []) {
+    for (let escaped = after || prefix ? [...escapedAbove(start), ...escapedAbove(prefix)] : []; ; escaped = []) {
       start = names.at(-1);
       if (names.length < PAGE_NAMES || (!start.startsWith(prefix) && sortKey(start) > sortKey(prefix))) {
         return yield { keys: [...escaped, ...names].map(keyOf) };
@@ -249,7 +251,13 @@ export function sortKey(name) {
 function justBefore(prefix) {
   const characters = [...prefix];
   const previous = (characters.pop()?.codePointAt(0) ?? 0) - 1;
-  return characters.join("") + (previous < 0 ? "" : `${String.fromCodePoint(previous === 0xdfff ? 0xd7ff : previous)}\u{10ffff}`);
+  const end = previous < 0 ? "" : `${String.fromCodePoint(previous === 0xdfff ? 0xd7ff : previous)}\u{10ffff}`;
+  return validStart(characters.join("") + end);
+}
+
+/** A text that the host takes as the start of a listing, and that skips no more names than `text`. No name has a control character. */
+function validStart(text) {
+  return [...text.split("\0")[0]].slice(0, MAX_START_CHARACTERS).join("") || "\x01";
 }
 
 function writeAll(stream, bytes) {

@@ -65,6 +65,7 @@ test("R2 lists keys in the order of their bytes, however they are stored", async
   for (const key of keys) await writer.put(key, "");
   const order = (one, other) => Buffer.from(one).compare(Buffer.from(other));
   const queries = [{}, { delimiter: "/", limit: 3 }, { delimiter: "/a" }, { startAfter: "a/\n" }, { startAfter: "/" }];
+  queries.push({ prefix: "l".repeat(1024) }, { startAfter: "z\0" });
   queries.push(...["a/", "a", "/", "😀/", "a/\n"].flatMap((prefix) => [{ prefix, limit: 90 }, { prefix, delimiter: "/", limit: 7 }]));
   for (const [query, isSorted] of [...queries.map((query) => [query, true]), [{ prefix: "a" }, false]]) {
     const { prefix = "", delimiter, startAfter = "" } = query;

@@ -69,6 +69,7 @@ export function blobstore(blobs, isSorted = true) {
     listing: {
       namesAfter(_, after) {
         if (!isSorted) throw witError("a sorted listing needs blobs in the cluster's data store");
+        assert.ok(after && Buffer.byteLength(after) <= 1024 && !after.includes("\0"));
         sorted ??= [...blobs.keys()].map((name) => Buffer.from(name)).sort(Buffer.compare);
         const start = Buffer.from(after);
         return sorted.filter((name) => name.compare(start) > 0).slice(0, 1000).map(String);

@@ -50,14 +50,14 @@ struct Bundle<'a> {
 }
 
 /// `code` is the output of [`super::bundle_code::without_texts`].
-pub fn find(code: &str) -> BTreeMap<&str, Uses<'_>> {
+pub fn find(code: &str, is_service_worker: bool) -> BTreeMap<&str, Uses<'_>> {
     let (bundle, mut all) = (Bundle { code, functions: functions(code) }, BTreeMap::<_, Uses<'_>>::new());
     for (name, read, is_certain) in members(code) {
         let uses = all.entry(name).or_default();
         uses.is_certain |= is_certain;
         bundle.trace(uses, read);
     }
-    for (members, end) in patterns(code) {
+    for (members, end) in patterns(code).chain(bundle.parameter_patterns()) {
         for member in members.split(',') {
             let (member, default) =
                 member.split_once('=').map_or((member, false), |(member, _)| (member, true));
@@ -68,7 +68,7 @@ pub fn find(code: &str) -> BTreeMap<&str, Uses<'_>> {
             bundle.follow(uses, alias.trim(), false, end);
         }
     }
-    for (name, reads) in globals::find(code) {
+    for (name, reads) in globals::find(if is_service_worker { code } else { "" }) {
         let uses = all.entry(name).or_default();
         let is_guarded = uses.is_tested
             || reads.iter().any(|read| code[..read.start].ends_with("typeof "))
@@ -175,6 +175,18 @@ impl<'a> Bundle<'a> {
         }
     }
 
+    /// As [`patterns`], for the functions that get `env` as an argument.
+    fn parameter_patterns(&self) -> impl Iterator<Item = (&'a str, usize)> {
+        static CALL: LazyLock<Regex> = LazyLock::new(|| pattern(r"(\w+)\(((?:\w+, )*)(?:\w+\.)?env\d*[,)]"));
+        CALL.captures_iter(self.code).filter_map(|call| {
+            let (_, [name, earlier]) = call.extract();
+            let (parameters, start) = (*self.functions.get(name)?)?;
+            let (plain, rest) = parameters.split_once('{')?;
+            (plain.matches(',').count() == earlier.matches(',').count())
+                .then_some((rest.split_once('}')?.0, start))
+        })
+    }
+
     /// The parameter that gets the argument after `before`, and the offset of its function's body.
     fn parameter(&self, before: &str) -> Option<(&'a str, usize)> {
         let (mut depth, mut position) = (0, 0);
@@ -245,11 +257,18 @@ impl<'a> Uses<'a> {
         let has_fallback = precedes(&[" || ", " ?? "])
             || (follows(&["Number(", "parseFloat(", "parseInt("])
                 && precedes(&[") || ", ") ?? ", ", 10) || "]));
-        let is_empty = precedes(&[" || \"\"", " ?? \"\"", " || null", " ?? null"]);
+        let is_empty = precedes(&[" || \"\"", " ?? \"\""]);
+        // The code expects that it may be missing, and may still demand it.
+        let is_null = precedes(&[" || null", " ?? null"]);
+        self.is_tested |= is_null;
         self.may_be_empty |= is_empty;
-        self.has_default |=
-            (has_fallback && !is_empty && !is_negated && !is_condition && !follows(&["== ", "!= "]))
-                || (precedes(&[" = ", " ||= ", " ??= "]) && !follows(&["const ", "let ", "var "]));
+        self.has_default |= (has_fallback
+            && !is_empty
+            && !is_null
+            && !is_negated
+            && !is_condition
+            && !follows(&["== ", "!= "]))
+            || (precedes(&[" = ", " ||= ", " ??= "]) && !follows(&["const ", "let ", "var "]));
         // After `&&`, the value is missing only for a feature that is turned on.
         let is_alone = is_condition && !before.contains("&& ") && !precedes(&[" && "]);
         self.is_demanded |= is_negated && is_alone && FAILURE.is_match(after);

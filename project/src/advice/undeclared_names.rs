@@ -54,7 +54,11 @@ impl UndeclaredName {
         // Packages have objects of their own that are called `env`, with ordinary words as members.
         let members: HashSet<_> =
             sources.split("env.").skip(1).filter_map(|rest| rest.split(is_separator).next()).collect();
-        for (name, mut uses) in env_reads::find(&code).into_iter().filter(|(name, _)| own.contains(name)) {
+        // A router in the bundle may have such a call, too, which a module never reaches.
+        let is_service_worker = sources.contains("addEventListener(\"fetch\"");
+        for (name, mut uses) in
+            env_reads::find(&code, is_service_worker).into_iter().filter(|(name, _)| own.contains(name))
+        {
             uses.is_certain &= is_constant(name) || members.contains(name);
             let is_named = |words: &[&str]| name.rsplit('_').next().is_some_and(|last| words.contains(&last));
             let kind = match (types.get(name).copied(), uses.store_method) {
@@ -74,6 +78,10 @@ impl UndeclaredName {
                         is_named(&SECRET_WORDS) || (is_plain && (is_used || declared == Some(Type::Text)));
                     match uses.method.map_or(Kind::Secret, Kind::of_other_method) {
                         Kind::Secret if uses.is_global => Kind::Global,
+                        // The wrangler file may have the binding for another environment.
+                        kind if kind != Kind::Secret && sources.contains(&format!("\"{name}\"")) => {
+                            Kind::Doubtful
+                        }
                         kind if is_needed && !is_optional => kind,
                         _ if uses.is_certain && !is_provided(name) => Kind::Doubtful,
                         _ => continue,
@@ -308,6 +316,8 @@ mod tests {
             ("const key = env.JWT_SECRET?.trim();\nif (!key) throw new Error();", needed),
             ("const token = env.JWT_SECRET;\nif (body.token) a();\ntoken.trim()", needed),
             ("await verify(env.JWT_SECRET) || a", needed),
+            ("show(env.JWT_SECRET ?? null)", None),
+            ("const key = env.JWT_SECRET ?? null;\nif (!key) throw new Error();", needed),
             ("const { JWT_SECRET, ORIGINS = [] } = env;\nsign(JWT_SECRET)", needed),
             ("check(header, env.USERNAME)", Some(("USERNAME", Secret))),
             ("check(header, env.OWNER)", Some(("OWNER", Secret))),
@@ -329,6 +339,7 @@ mod tests {
             ),
             ("function load(kv) {\n  load(kv);\n}\nload(env.LINKS)", Some(("LINKS", Doubtful))),
             ("function admit(key) {\n  if (!key) return true;\n}\nadmit(env.JWT_SECRET)", None),
+            ("function admit(a, { JWT_SECRET }) {\n  sign(JWT_SECRET);\n}\nadmit(a, c.env)", secret),
             ("function admit(key = a) {\n}\nadmit(env.JWT_SECRET)", None),
             (
                 "function admit(key) {\n  sign(key);\n}\nfunction b(key) {\n  if (key) a();\n}\nadmit(env.JWT_SECRET)",
@@ -343,6 +354,7 @@ mod tests {
         check(&[
             ("await env.JOBS.send(a)", Some(("JOBS", Queue))),
             ("env.AUTH.fetch(a)", Some(("AUTH", Service))),
+            ("env.AUTH.fetch(a); staging = { binding: \"AUTH\" }", Some(("AUTH", Doubtful))),
             ("env.ROOMS.idFromName(a)", Some(("ROOMS", OtherBinding))),
             ("env.ORIGINS.split(a)", Some(("ORIGINS", Secret))),
             ("open({ store: env.LINKS })", Some(("LINKS", Doubtful))),
@@ -376,10 +388,7 @@ mod tests {
             ("use(globalThis.TITLE ? TITLE : a)", None),
         ];
         for (code, expected) in cases {
-            check(&[
-                (&format!("addEventListener(\"fetch\", a);\n{code}"), expected),
-                (&format!("  addEventListener(\"fetch\", a);\n{code}"), None),
-            ]);
+            check(&[(&format!("addEventListener(\"fetch\", a);\n{code}"), expected), (code, None)]);
         }
     }
 }

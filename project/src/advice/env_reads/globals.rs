@@ -15,16 +15,13 @@ const BUILT_IN: [&str; 2] = ["JSON", "URL"];
 
 /// The reads of each constant that a service worker never defines.
 pub fn find(code: &str) -> BTreeMap<&str, Vec<Range<usize>>> {
-    // Only at the top level: routers have such a call, too, which a module never reaches.
-    static LISTENER: LazyLock<Regex> =
-        LazyLock::new(|| pattern(r#"(?m)^(?:self\.)?addEventListener\("(?:fetch|scheduled)""#));
     static NAME: LazyLock<Regex> = LazyLock::new(|| pattern(r"\b[A-Z][A-Z0-9_]{2,}\b"));
     // What follows a variable, a parameter, a member of a pattern, or the name of a function or a class.
     static DEFINITION: LazyLock<Regex> = LazyLock::new(|| {
         pattern(r"^(?: = | of | in | extends |\(| \{\n|[^;(){}]*[}\]] (?:=|of) |[\w\s,:]*[}\]]?\) =>)")
     });
     let (mut reads, mut defined) = (BTreeMap::<_, Vec<_>>::new(), HashSet::from(BUILT_IN));
-    for found in NAME.find_iter(if LISTENER.is_match(code) { code } else { "" }) {
+    for found in NAME.find_iter(code) {
         let (text, after) = (&code[..found.start()], after(code, found.end()));
         let line = before(code, found.start()).trim_start();
         let is_key = after.starts_with(':') && !line.ends_with("? ") && !line.starts_with("case ");

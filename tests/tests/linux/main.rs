@@ -105,7 +105,11 @@ async fn nginx_runs_as_a_deployment_and_kubectl_works_on_it() {
 
     let address = kubectl.field("service/web", ".spec.clusterIP");
     eventually("the Service responds", async || {
-        let response = run("curl", &["-sS", "--max-time", "5", &format!("http://{address}/")]);
+        // Without a probe, a pod is ready before nginx listens.
+        let curl =
+            Command::new("curl").args(["-sS", "--max-time", "5", &format!("http://{address}/")]).output();
+        let output = curl.expect("curl runs");
+        let response = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         if response.contains("Welcome to nginx!") { Ok(()) } else { Err(response) }
     })
     .await;

@@ -16,7 +16,7 @@ const BUILT_IN: [&str; 2] = ["JSON", "URL"];
 /// The reads of each constant that a service worker never defines.
 pub fn find(code: &str) -> BTreeMap<&str, Vec<Range<usize>>> {
     static NAME: LazyLock<Regex> = LazyLock::new(|| pattern(r"\b[A-Z][A-Z0-9_]{2,}\b"));
-    // What follows a variable, a parameter, a member of a pattern, or the name of a function or a class.
+    // The text after a name that defines it: as a variable, a parameter, a member of a pattern, a function or a class.
     static DEFINITION: LazyLock<Regex> = LazyLock::new(|| {
         pattern(r"^(?: = | of | in | extends |\(| \{\n|[^;(){}]*[}\]] (?:=|of) |[\w\s,:]*[}\]]?\) =>)")
     });
